@@ -54,6 +54,7 @@ pub(crate) fn log_config(topic: &TopicConfig, node: &NodeConfig) -> LogConfig {
         is_tiered: topic.remote_storage_enable && !gives_up_tiering(node),
         may_drop_remote_head: topic.remote_log_delete_on_disable || gives_up_tiering(node),
         may_be_tiered: node.remote_log_storage_system_enable,
+        agreed_retention: storage::AgreedRetention::default(),
     }
 }
 

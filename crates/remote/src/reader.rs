@@ -108,8 +108,7 @@ impl<'a> SegmentReader<'a> {
     fn exact_bytes(&self, offset: Offset, bytes_max: u32) -> Option<u64> {
         let at = self.cursors().iter().find(|cursor| cursor.offset == offset)?.at;
         let is_evicted = !self.cache.has(key(self.segment, Part::Block(at - at % self.block_bytes)));
-        let bytes = u64::from(bytes_max) + LOOK_AHEAD_BYTES;
-        (is_evicted && bytes < self.block_bytes && self.open.objects.manifest.is_plain()).then_some(bytes)
+        (is_evicted && self.open.objects.manifest.is_plain()).then_some(u64::from(bytes_max) + LOOK_AHEAD_BYTES)
     }
 
     /// Loads the block of an offset and the next one.
@@ -249,7 +248,7 @@ struct CachedBlocks<'a> {
     current: Option<CacheKey>,
     /// Salvaged blocks bypass the cache.
     is_salvage: bool,
-    /// The first request has this size, and bypasses the cache.
+    /// The next request has this size, and bypasses the cache.
     exact_bytes: Option<u64>,
 }
 
@@ -270,7 +269,9 @@ impl BlockSource for CachedBlocks<'_> {
         if self.is_salvage {
             return Ok(Block { start, bytes: Arc::new(open.objects.salvage_block(*store, start, *block_bytes)?) });
         }
-        if let Some(len) = self.exact_bytes.take() {
+        if let Some(len) = self.exact_bytes.filter(|len| len < block_bytes) {
+            // The first batch may exceed the read's limit.
+            self.exact_bytes = Some(2 * len);
             return Ok(Block { start: at, bytes: Arc::new(open.objects.block(*store, at, len)?) });
         }
         let key = *self.current.insert(key(self.reader.segment, Part::Block(start)));

@@ -42,6 +42,15 @@ pub struct LogConfig {
     pub may_drop_remote_head: bool,
     /// The broker has tiered storage, and would use it for this log. Recovery does not know the topic's settings yet.
     pub may_be_tiered: bool,
+    /// Tiered storage sets this again after each change of the other values.
+    pub agreed_retention: AgreedRetention,
+}
+
+/// The most that retention may delete from a tiered log, whatever this broker's clock and file say. By default, that is nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AgreedRetention {
+    pub cutoff_ms: Option<i64>,
+    pub bytes: Option<u64>,
 }
 
 impl Default for LogConfig {
@@ -68,6 +77,7 @@ impl Default for LogConfig {
             is_tiered: false,
             may_drop_remote_head: false,
             may_be_tiered: false,
+            agreed_retention: AgreedRetention::default(),
         }
     }
 }

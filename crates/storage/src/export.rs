@@ -26,7 +26,7 @@ const INDEX_INTERVAL_BYTES_MIN: u32 = 4096;
 pub enum ExportedBatches {
     /// The copy begins at this position, behind any damage among the records that the log no longer serves.
     File { file: FileRef, position: u32 },
-    /// The cleaner has left no batch, so the copy gets this empty one.
+    /// No sealed segment with a batch follows the emptied ones. Apache Kafka cannot read an empty object, so the copy gets this empty batch.
     StandIn(Vec<u8>),
 }
 
@@ -65,6 +65,8 @@ pub struct EarlierTransactions {
 }
 
 pub struct SegmentExport {
+    /// The copy begins here, with the empty segments before the exported one.
+    pub(crate) start: Offset,
     pub(crate) disk: DiskRef,
     pub(crate) dir: PathBuf,
     /// The offsets and the size of each local segment up to the exported one.
@@ -110,9 +112,9 @@ impl Indexes {
 }
 
 impl SegmentExport {
-    /// The offsets of the exported segment.
+    /// The offsets of the copy.
     pub fn offsets(&self) -> Range<Offset> {
-        self.segments.last().expect("the exported segment is listed").0.clone()
+        self.start..self.segments.last().expect("the exported segment is listed").0.end
     }
 
     pub fn size(&self) -> u32 {
@@ -150,12 +152,12 @@ impl SegmentExport {
         let inherited = remote.as_ref().map(|remote| &remote.producers);
         let mut has_placeholders = false;
         let (file, position) = self.scan(offsets, *size, &mut producers, inherited, |at, header, aborted| {
-            indexes.add(base, at, header, self.index_interval_bytes);
+            indexes.add(self.start, at, header, self.index_interval_bytes);
             has_placeholders |= is_placeholder(header);
             let aborted = aborted.map(|aborted| with_listed_start(aborted, &listed));
             aborts.extend(aborted.iter().filter(|txn| txn.first_offset < txn.last_offset).flat_map(AbortedTxn::encode));
         })?;
-        indexes.add_latest(base);
+        indexes.add_latest(self.start);
         // The skipped damage may have had a marker, or a producer's last batch.
         let stored = || ProducerStates::read_snapshot(&*self.disk, &self.dir, offsets.end);
         let mut producers = (position > 0).then(stored).flatten().unwrap_or(producers);
@@ -163,22 +165,15 @@ impl SegmentExport {
             later_aborts(&self.later_markers, &mut producers, self.may_have_gaps)?.iter().flat_map(AbortedTxn::encode),
         );
         producers.end_offset = offsets.end;
-        let (batches, size, max_timestamp) = match *size - position {
-            // DIFFERS: Kafka cannot upload an empty segment, and its copies end there. It could not read past one either, and a search by
-            // timestamp would end in one that had a timestamp.
-            0 => {
-                let epoch = self.epochs.last().map_or(LeaderEpoch::NONE, |entry| entry.epoch);
-                (ExportedBatches::StandIn(emptied_batch(offsets.end - 1, epoch)), HEADER_LEN as u32, -1)
-            }
-            size => {
-                let max_timestamp = indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp);
-                (ExportedBatches::File { file, position }, size, max_timestamp)
-            }
+        let epoch = self.epochs.last().map_or(LeaderEpoch::NONE, |entry| entry.epoch);
+        let (batches, size) = match *size - position {
+            0 => (ExportedBatches::StandIn(emptied_batch(offsets.end - 1, epoch)), HEADER_LEN as u32),
+            size => (ExportedBatches::File { file, position }, size),
         };
         Ok(ExportedSegment {
             batches,
             size,
-            max_timestamp,
+            max_timestamp: indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp),
             has_placeholders,
             offset_index: indexes.offsets,
             time_index: indexes.times,

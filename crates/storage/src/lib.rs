@@ -56,7 +56,7 @@ pub use aborts::LocalMarkers;
 pub use backlog::Backlog;
 pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, DamagedSegment, RewrittenGroup};
 pub use cold::{COPY_BYTES_MAX, ColdRead, LoadedRecords, ReadAnswer, ReadWork, RecordQuery};
-pub use config::{LogConfig, TimestampType};
+pub use config::{AgreedRetention, LogConfig, TimestampType};
 pub use damage::{Damage, concerns_one_file};
 pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode};
 pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};

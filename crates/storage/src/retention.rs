@@ -12,7 +12,7 @@ use crate::disposal::{self, Deletion, SideFiles};
 use crate::log::StorageError;
 use crate::scan::Scanner;
 use crate::segment::{Segment, TimeSource, base_of};
-use crate::{ColdRead, LeaderStart, Log};
+use crate::{AgreedRetention, ColdRead, LeaderStart, Log};
 
 /// Reads the largest timestamp of a segment from its batches.
 pub struct AgeCheck {
@@ -95,6 +95,10 @@ impl Log {
         Ok(())
     }
 
+    pub fn set_agreed_retention(&mut self, agreed: AgreedRetention) {
+        self.config.agreed_retention = agreed;
+    }
+
     pub fn size_limit(&self) -> Option<u64> {
         self.config.size_limit()
     }
@@ -159,7 +163,13 @@ impl Log {
         if !self.remote_head().is_empty() {
             return Ok(false);
         }
-        let cutoff_ms = self.retention_cutoff_ms(now);
+        let (mut cutoff_ms, mut limit) = (self.retention_cutoff_ms(now), limit);
+        // The new log start hides the remote copies too.
+        if self.config.is_tiered && self.config.may_be_tiered {
+            let agreed = self.config.agreed_retention;
+            (cutoff_ms, limit) =
+                (cutoff_ms.min(agreed.cutoff_ms), limit.zip(agreed.bytes).map(|(own, agreed)| own.max(agreed)));
+        }
         let (end, oldest) = (self.next_offset, self.first_segment_base());
         // If the whole active segment has expired, it is rolled so that it can be deleted too.
         let active = self.active();

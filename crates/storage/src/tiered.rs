@@ -200,25 +200,39 @@ impl Log {
         missing.fold(self.log_start, |at, hole| if hole.offsets.contains(&at) { hole.offsets.end } else { at })
     }
 
-    /// Lists the segments without reading a file.
+    /// Lists the segments without reading a file. Those that the cleaner has emptied are part of the next sealed one.
+    // DIFFERS: Kafka cannot upload an empty segment, and its copies end there. It could not read past one either.
     pub fn local_segments(&self) -> Vec<LocalSegment> {
-        let first_unsealed = self.first_unsealed();
-        let describe = |(&base, segment): (&Offset, &crate::segment::Segment)| LocalSegment {
-            offsets: base..self.segment_end(base).min(self.next_offset),
-            size: u64::from(segment.size),
-            latest_ms: segment.max_timestamp.map_or(i64::MAX, |latest| latest.timestamp).min(segment.modified_ms),
-            is_sealed: base < first_unsealed,
-        };
-        self.segments.iter().map(|(base, segment)| describe((base, segment))).collect()
+        let (first_unsealed, mut list) =
+            (self.first_unsealed(), Vec::<LocalSegment>::with_capacity(self.segments.len()));
+        for (&base, segment) in &self.segments {
+            let (end, is_sealed) = (self.segment_end(base).min(self.next_offset), base < first_unsealed);
+            let emptied = list.pop_if(|last| {
+                last.size == 0
+                    && is_sealed
+                    && self.may_be_compacted()
+                    && end - last.offsets.start <= i64::from(i32::MAX)
+            });
+            list.push(LocalSegment {
+                offsets: emptied.map_or(base, |emptied| emptied.offsets.start)..end,
+                size: u64::from(segment.size),
+                latest_ms: segment.max_timestamp.map_or(i64::MAX, |latest| latest.timestamp).min(segment.modified_ms),
+                is_sealed,
+            });
+        }
+        list
     }
 
-    /// Returns `None` unless this is the base offset of a sealed segment whose producer state is current.
-    pub fn export(&self, base: Offset) -> Option<Box<SegmentExport>> {
-        let segment =
-            self.segments.get(&base).filter(|_| base < self.first_unsealed() && self.stale_offsets().is_none())?;
+    /// Takes the offsets of one of the [`Log::local_segments`]. Returns `None` unless it is sealed and the producer state is current.
+    pub fn export(&self, offsets: Range<Offset>) -> Option<Box<SegmentExport>> {
+        let (&base, segment) = self.segments.range(offsets.clone()).next_back()?;
+        if base >= self.first_unsealed() || self.stale_offsets().is_some() {
+            return None;
+        }
         let (end, epochs) = (self.segment_end(base), self.epochs.entries());
         let segments = self.segments.range(..=base).map(|(of, segment)| (*of..self.segment_end(*of), segment.size));
         Some(Box::new(SegmentExport {
+            start: offsets.start,
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             segments: segments.collect(),

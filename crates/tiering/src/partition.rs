@@ -107,7 +107,7 @@ pub enum Step {
     Roll,
     /// See [`Log::keep_snapshot`].
     KeepSnapshot(Offset, Vec<u8>),
-    /// An export has found damage in the local segment with this base offset.
+    /// An export has found damage in the local segment that holds this offset.
     CheckSegment(Offset),
     /// The elected replica begins to lead, behind remote storage if that has any segment.
     Lead(Option<RemoteState>),
@@ -695,7 +695,7 @@ impl TieredPartition {
         let source = match result {
             Ok(source) => source,
             Err(error) => {
-                let check = (error.kind == ErrorKind::Source).then_some(Step::CheckSegment(segment.start));
+                let check = (error.kind == ErrorKind::Source).then_some(Step::CheckSegment(segment.end - 1));
                 self.fail(Task::Copy, error, cx);
                 return Vec::from_iter(check);
             }
@@ -752,5 +752,5 @@ fn export(log: &Log, offsets: &Range<Offset>, position: Offset) -> Result<Box<Se
         ));
     }
     let is_damaged = log.damaged_offsets().any(|damaged| damaged.start < offsets.end);
-    log.export(offsets.start).filter(|_| !is_damaged).ok_or_else(|| refusal("waits for a repair of the log"))
+    log.export(offsets.clone()).filter(|_| !is_damaged).ok_or_else(|| refusal("waits for a repair of the log"))
 }

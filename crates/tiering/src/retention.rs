@@ -24,6 +24,19 @@ pub struct Policy {
 }
 
 impl Limits {
+    /// Takes the values of two settings, which are negative for no limit.
+    pub fn of(ms: i64, bytes: i64) -> Limits {
+        Limits { ms: (ms >= 0).then_some(ms), bytes: bytes.try_into().ok() }
+    }
+
+    /// The limits that keep whatever either of the two keeps.
+    pub fn or_longer(self, other: Limits) -> Limits {
+        Limits {
+            ms: self.ms.zip(other.ms).map(|(a, b)| a.max(b)),
+            bytes: self.bytes.zip(other.bytes).map(|(a, b)| a.max(b)),
+        }
+    }
+
     pub(crate) fn is_too_old(&self, latest_ms: i64, now_ms: i64) -> bool {
         self.ms.is_some_and(|ms| latest_ms < now_ms.saturating_sub(ms))
     }

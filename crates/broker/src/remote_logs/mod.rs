@@ -1,13 +1,15 @@
 //! Tiered storage on this broker (KIP-405). The crate `tiering` decides, and this component carries its steps out.
 //!
 //! `metadata_topic.rs` keeps the partitions' catalogs current, `steps.rs` runs copies, offloads and deletions, `reads.rs` serves clients,
-//! `restores.rs` followers, and `repairs.rs` damaged replicas. Only workers use the store. `status.rs` and `counters.rs` report on all of it.
+//! `restores.rs` followers, and `repairs.rs` damaged replicas. Only workers use the store.
+//! `retention_defaults.rs` asks the other brokers how long they keep records. `status.rs` and `counters.rs` report on all of it.
 
 mod counters;
 mod metadata_topic;
 mod reads;
 mod repairs;
 mod restores;
+mod retention_defaults;
 mod status;
 mod steps;
 
@@ -62,13 +64,14 @@ pub(crate) enum JobOf {
     Restore(PartitionKey),
 }
 
-/// The purpose of a request. All but the last name a partition of `__remote_log_metadata`.
+/// The purpose of a request. The first four name a partition of `__remote_log_metadata`.
 pub(crate) enum Request {
     Fetch(PartitionKey),
     ListStart(PartitionKey),
     ListEnd(PartitionKey, LeaderEpoch),
     Produce(PartitionKey),
     Restore(PartitionKey),
+    Retention(NodeId),
 }
 
 /// The version and the body of a response, or `None` if the request was lost.
@@ -176,6 +179,9 @@ impl RemoteLogs {
         }
         self.deadline_ms = i64::MIN;
         self.metadata.on_metadata(world);
+        if delta.everything || !delta.brokers.is_empty() {
+            self.steps.retention_defaults.wake();
+        }
         let partitions_of = |id: Uuid, topic: &metadata::image::Topic| {
             topic.partitions.keys().map(|index| PartitionKey::new(id, *index)).collect::<Vec<_>>()
         };
@@ -268,6 +274,7 @@ impl RemoteLogs {
             Request::ListStart(partition) => self.metadata.on_start_listed(partition, response, world),
             Request::ListEnd(partition, epoch) => self.metadata.on_end_listed(partition, epoch, response, world),
             Request::Produce(partition) => self.metadata.on_produced(partition, response, world),
+            Request::Retention(broker) => self.steps.retention_defaults.on_response(broker, response, world),
             Request::Restore(key) => {
                 self.restores.on_response(key, response, &mut self.partitions, world, &mut self.outcomes)
             }

@@ -7,11 +7,11 @@ use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use remote::{ErrorKind, StoreError};
-use replication::Partition;
-use storage::{Log, StorageError};
+use storage::{AgreedRetention, Log, StorageError};
 use tiering::{Context, Duty, Job, JobResult, Limits, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task};
 
 use super::metadata_topic::MetadataTopic;
+use super::retention_defaults::RetentionDefaults;
 use super::{Entry, JobOf, Outcome, Partitions, status, tracked_topic};
 use crate::limits::MemoryBudget;
 use crate::rate::{Rate, Window};
@@ -71,6 +71,7 @@ impl Pool {
 }
 
 pub(super) struct Steps {
+    pub retention_defaults: RetentionDefaults,
     /// The partitions to visit.
     ready: BTreeSet<PartitionKey>,
     /// The last visited partition. The next turn continues behind it.
@@ -99,6 +100,7 @@ impl Steps {
         let (samples, seconds) =
             (config.remote_log_manager_copy_quota_window_num, config.remote_log_manager_copy_quota_window_size_seconds);
         Steps {
+            retention_defaults: RetentionDefaults::default(),
             ready: BTreeSet::new(),
             cursor: PartitionKey::default(),
             retries: BTreeSet::new(),
@@ -204,15 +206,17 @@ impl Steps {
             .max(1)
     }
 
+    fn retention_now_ms(&self, now: Now) -> i64 {
+        self.controller_clock_ms.map_or(i64::MAX, |ms| ms.saturating_add(now.mono_ms + CLOCK_SKEW_MS)).min(now.wall_ms)
+    }
+
     fn context(&mut self, key: PartitionKey, world: &World<'_>) -> Context<'_> {
         let (config, now, copiers) = (world.config, world.now, self.copiers(world));
         let heard_ms = world.broker.map_or(i64::MIN, |broker| broker.heard_ms);
-        let controller_ms =
-            self.controller_clock_ms.map_or(i64::MAX, |ms| ms.saturating_add(now.mono_ms + CLOCK_SKEW_MS));
         Context {
             broker: config.node_id,
             now,
-            retention_now_ms: now.wall_ms.min(controller_ms),
+            retention_now_ms: self.retention_now_ms(now),
             may_delete: heard_ms >= now.mono_ms - config.broker_session_timeout_ms && !world.image.is_restoring(),
             may_copy: self.copiers.admits(key, copiers),
             may_maintain: self.maintainers.admits(key, config.remote_log_manager_expiration_thread_pool_size as usize),
@@ -230,6 +234,31 @@ impl Steps {
         }
     }
 
+    fn duty<'a>(&self, key: PartitionKey, is_janitor: bool, replicas: &'a mut Replicas, world: &World<'_>) -> Duty<'a> {
+        match replicas.partition_and_config(key).map(|(partition, config)| (&*partition, config)) {
+            _ if is_janitor => Duty::TopicDeleted,
+            Some((partition, config)) if partition.log().config().is_tiered => Duty::Replica(Replica {
+                topic: &partition.topic,
+                log: partition.log(),
+                is_leader: partition.is_leader(),
+                has_heard_leader: partition.leader_high_watermark().is_known(),
+                pending_epoch: partition.is_leader_pending().then(|| partition.leader_epoch()),
+                high_watermark: partition.high_watermark(),
+                last_stable_offset: partition.last_stable_offset(),
+                policy: policy(
+                    config,
+                    partition.log(),
+                    self.retention_defaults.limits(&partition.topic, config, world),
+                ),
+            }),
+            // The log's own setting is off while its retention is paused.
+            Some((partition, config)) if config.remote_log_delete_on_disable && partition.is_leader() => {
+                if config.cleanup_policy.delete && !partition.log().config().delete { Duty::None } else { Duty::Purge }
+            }
+            _ => Duty::None,
+        }
+    }
+
     /// Whether this broker deletes the objects of a partition whose topic is gone.
     fn is_janitor(&self, key: PartitionKey, entry: &Entry, metadata: &MetadataTopic, world: &World<'_>) -> bool {
         let is_deleted = self.deleted_topics.contains(&key.topic_id) || entry.state.catalog().is_partition_deleted();
@@ -243,13 +272,14 @@ impl Steps {
         if is_pending && parts.metadata.is_absent(parts.replicas) {
             parts.replicas.begin_leading(key, None, world);
         }
+        self.retention_defaults.poll(world, parts.outcomes);
         let mut waits_for = None;
         for count in 1..=STEPS_MAX {
             let Some(entry) = parts.partitions.get_mut(&key).filter(|entry| entry.is_current()) else {
                 break;
             };
             let is_janitor = self.is_janitor(key, entry, parts.metadata, world);
-            let duty = duty(is_janitor, parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config)));
+            let duty = self.duty(key, is_janitor, parts.replicas, world);
             match entry.state.next_step(key, &duty, &mut self.context(key, world)) {
                 Some(Step::Wait(task)) => waits_for = Some(task),
                 Some(step) => {
@@ -274,9 +304,12 @@ impl Steps {
         }
         let Some(entry) = parts.partitions.get_mut(&key) else { return };
         self.retries.extend(entry.state.next_retry_ms(world.now).map(|at_ms| (at_ms, key)));
-        let replica = parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config));
-        status::observe(entry, &duty(false, replica), waits_for, world);
+        let duty = self.duty(key, false, parts.replicas, world);
+        status::observe(entry, &duty, waits_for, world);
+        let total = if let Duty::Replica(replica) = duty { replica.policy.total } else { Limits::default() };
         if let Some(partition) = parts.replicas.get_mut(key) {
+            let cutoff_ms = total.ms.map(|ms| self.retention_now_ms(world.now).saturating_sub(ms));
+            partition.log_mut().set_agreed_retention(AgreedRetention { cutoff_ms, bytes: total.bytes });
             let copied_end = entry.is_loaded.then(|| entry.state.remote().copied_end(partition.log()));
             partition.set_copied_end(copied_end);
             partition.has_lost_remote_copy = entry.state.remote().has_lost_copy(partition.log());
@@ -352,9 +385,9 @@ impl Steps {
                 }
                 parts.replicas.begin_leading(key, remote, world);
             }
-            Step::CheckSegment(base) => change(&|log| {
+            Step::CheckSegment(offset) => change(&|log| {
                 if !log.forget_missing_segments() {
-                    log.note_damage(base, "cannot be copied to remote storage");
+                    log.note_damage(offset, "cannot be copied to remote storage");
                 }
                 Ok(())
             }),
@@ -373,7 +406,7 @@ impl Steps {
         {
             tracing::warn!(topic = entry.topic, partition = key.partition, %error, "a remote copy is missing or damaged, and has to be replaced; check the store");
         }
-        let duty = duty(is_janitor, parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config)));
+        let duty = self.duty(key, is_janitor, parts.replicas, world);
         for step in entry.state.on_job_done(result, &duty, &mut self.context(key, world)) {
             self.carry_out(key, step, parts, world);
         }
@@ -386,41 +419,15 @@ pub(super) fn grace_ms(config: &NodeConfig) -> i64 {
     config.remote_log_manager_task_interval_ms.saturating_mul(GRACE_INTERVALS)
 }
 
-fn duty<'a>(is_janitor: bool, replica: Option<(&'a Partition, &'a TopicConfig)>) -> Duty<'a> {
-    match replica {
-        _ if is_janitor => Duty::TopicDeleted,
-        Some((partition, config)) if partition.log().config().is_tiered => Duty::Replica(Replica {
-            topic: &partition.topic,
-            log: partition.log(),
-            is_leader: partition.is_leader(),
-            has_heard_leader: partition.leader_high_watermark().is_known(),
-            pending_epoch: partition.is_leader_pending().then(|| partition.leader_epoch()),
-            high_watermark: partition.high_watermark(),
-            last_stable_offset: partition.last_stable_offset(),
-            policy: policy(config, partition.log()),
-        }),
-        // The log's own setting is off while its retention is paused.
-        Some((partition, config)) if config.remote_log_delete_on_disable && partition.is_leader() => {
-            if config.cleanup_policy.delete && !partition.log().config().delete { Duty::None } else { Duty::Purge }
-        }
-        _ => Duty::None,
-    }
-}
-
-fn policy(config: &TopicConfig, log: &Log) -> Policy {
-    let limits = |ms: i64, bytes: i64| Limits { ms: (ms >= 0).then_some(ms), bytes: bytes.try_into().ok() };
+fn policy(config: &TopicConfig, log: &Log, total: Limits) -> Policy {
     let or = |value: i64, unset: i64, default: i64| if value == unset { default } else { value };
     let local_ms = or(config.local_retention_ms, -2, config.retention_ms);
     let local_bytes = or(config.local_retention_bytes, -2, config.retention_bytes);
     Policy {
         copies: !config.remote_log_copy_disable && !config.cleanup_policy.compact,
-        total: if log.config().delete {
-            limits(config.retention_ms, config.retention_bytes)
-        } else {
-            Limits::default()
-        },
-        local: limits(local_ms, local_bytes),
-        copy_lag: limits(
+        total: if log.config().delete { total } else { Limits::default() },
+        local: Limits::of(local_ms, local_bytes),
+        copy_lag: Limits::of(
             or(config.remote_copy_lag_ms, -1, local_ms),
             or(config.remote_copy_lag_bytes, -1, local_bytes),
         ),

@@ -547,7 +547,7 @@ fn a_transaction_that_the_cleaner_has_removed_is_not_open_in_a_copy() {
 
 /// Apache Kafka cannot read past an object without a batch.
 #[test]
-fn a_segment_that_the_cleaner_has_emptied_is_copied_as_an_empty_batch() {
+fn a_segment_that_the_cleaner_has_emptied_is_copied_with_the_next_one() {
     let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 2, &[TIERED[1], ("retention.ms", "-1")]);
@@ -563,9 +563,9 @@ fn a_segment_that_the_cleaner_has_emptied_is_copied_as_an_empty_batch() {
     cluster.run_until("a segment is empty", is_emptied);
     [("cleanup.policy", "delete"), TIERED[2], TIERED[0]].into_iter().for_each(|(key, value)| cluster.set(key, value));
     cluster.run_until("one segment is local", |cluster| cluster.local_segments(leader).len() == 1);
+    assert_eq!(cluster.remote_segments(), [0, 4]);
     let copy = cluster.store.object(&cluster.remote_log(4)).expect("it is listed");
-    let headers = Batches::new(&copy).flatten().map(|batch| (batch.header.base_offset, batch.header.records_count));
-    assert_eq!(Vec::from_iter(headers), [(Offset(7), 0)]);
+    assert_eq!(Vec::from_iter(Batches::new(&copy).flatten().map(|batch| batch.header.base_offset)), [Offset(11)]);
     assert_eq!(cluster.consume(topic, 0), ["k"; 8]);
 }
 

@@ -208,6 +208,25 @@ fn a_replica_whose_cleaner_never_ran_offloads_the_compacted_offsets_together() {
     cluster.await_local_start(topic, 16);
 }
 
+#[test]
+fn a_leader_with_a_shorter_default_retention_expires_nothing_until_all_brokers_have_it() {
+    for local_bytes in ["1", "100000"] {
+        let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
+        cluster.run_until_ready();
+        let topic =
+            cluster.create_topic_with(1, "t", 1, 1, &[TIERED[0], TIERED[1], ("local.retention.bytes", local_bytes)]);
+        cluster.run(500);
+        cluster.write_numbers(topic, 0..14);
+        let leader = cluster.leader(topic);
+        for (brokers, expected) in [(leader.to_string(), numbers(0..14)), (String::new(), Vec::new())] {
+            cluster.run(3_000);
+            assert_eq!(cluster.alter_broker(leader, &brokers, "log.retention.ms", Some("1000")).0, ErrorCode::None);
+            cluster.run(15_000);
+            assert_eq!(cluster.consume(topic, 0), expected, "with local.retention.bytes={local_bytes}");
+        }
+    }
+}
+
 /// The metadata topic refuses the old leader's write until its successor has offloaded the records.
 #[test]
 fn a_purge_that_arrives_after_the_topic_is_tiered_again_deletes_no_offloaded_record() {

@@ -315,7 +315,11 @@ fn add_last_partitions(
             Some(configured) if configured != found => Err(format!(
                 "the last log is {name}-{}, but {key} is {configured}{}. A wrong number hides the state in all other logs, so pass the number that the topic had with --partitions",
                 last.number,
-                if key == REMOTE_PARTITIONS.0 { " by default" } else { "" }
+                if key == REMOTE_PARTITIONS.0 {
+                    " by default, and the brokers do not show their own value"
+                } else {
+                    ""
+                }
             )),
             _ => Ok(()),
         };
