@@ -563,7 +563,7 @@ fn a_segment_that_the_cleaner_has_emptied_is_copied_with_the_next_one() {
     cluster.run_until("a segment is empty", is_emptied);
     [("cleanup.policy", "delete"), TIERED[2], TIERED[0]].into_iter().for_each(|(key, value)| cluster.set(key, value));
     cluster.run_until("one segment is local", |cluster| cluster.local_segments(leader).len() == 1);
-    assert_eq!(cluster.remote_segments(), [0, 4]);
+    assert_eq!(cluster.remote_segments(), [0, 4, 12]);
     let copy = cluster.store.object(&cluster.remote_log(4)).expect("it is listed");
     assert_eq!(Vec::from_iter(Batches::new(&copy).flatten().map(|batch| batch.header.base_offset)), [Offset(11)]);
     assert_eq!(cluster.consume(topic, 0), ["k"; 8]);
