@@ -421,10 +421,20 @@ impl Partition {
     }
 
     fn follow_log_start(&mut self, now: Now) -> Result<bool, StorageError> {
-        if !(self.log.log_start_offset() + 1..=self.high_watermark).contains(&self.leader_log_start.offset) {
+        let mut start = self.leader_log_start;
+        // No quarantine keeps remote records, so tiered storage decides about those that no user has deleted.
+        if !self.log.remote_head().is_empty() {
+            start.offset = start.offset.min(start.requested);
+        }
+        if !(self.log.log_start_offset() + 1..=self.high_watermark).contains(&start.offset) {
             return Ok(false);
         }
-        self.log.follow_start(self.leader_log_start, now).map(|()| true)
+        self.log.follow_start(start, now).map(|()| true)
+    }
+
+    /// This is [`Offset::NONE`] until a follower has fetched from the current leader.
+    pub fn leader_log_start(&self) -> Offset {
+        self.leader_log_start.offset
     }
 
     /// Rule 3: a follower's high watermark is the lower of the leader's and its own written end, and

@@ -165,7 +165,7 @@ impl Log {
         }
         let (mut cutoff_ms, mut limit) = (self.retention_cutoff_ms(now), limit);
         // The new log start hides the remote copies too.
-        if self.config.is_tiered && self.config.may_be_tiered {
+        if self.config.is_tiered {
             let agreed = self.config.agreed_retention;
             (cutoff_ms, limit) =
                 (cutoff_ms.min(agreed.cutoff_ms), limit.zip(agreed.bytes).map(|(own, agreed)| own.max(agreed)));

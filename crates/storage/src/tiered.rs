@@ -12,6 +12,7 @@ use protocol::time::Now;
 use protocol::{LeaderEpoch, Offset};
 
 use crate::aborts::LocalMarkers;
+use crate::checkpoint::read_offset;
 use crate::damage::{Hole, HoleKind};
 use crate::disk::DirEntry;
 use crate::disposal::{Deletion, SideFiles};
@@ -22,7 +23,8 @@ use crate::{
     StorageError,
 };
 
-/// This empty file says that the log is tiered, even if a restore of the metadata has lost that setting. Apache Kafka ignores it.
+/// This file says that the log is tiered, even if a restore of the metadata has lost that setting. Apache Kafka ignores it. The copy of a
+/// move has its original's log start in it, as a decimal number.
 const TIERED_FILE: &str = "zwirn-tiered";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,8 +207,9 @@ impl Log {
     pub fn local_segments(&self) -> Vec<LocalSegment> {
         let (first_unsealed, mut list) =
             (self.first_unsealed(), Vec::<LocalSegment>::with_capacity(self.segments.len()));
-        for (&base, segment) in &self.segments {
-            let (end, is_sealed) = (self.segment_end(base).min(self.next_offset), base < first_unsealed);
+        let ends = self.segments.keys().skip(1).chain([&self.next_offset]);
+        for ((&base, segment), &end) in self.segments.iter().zip(ends) {
+            let is_sealed = base < first_unsealed;
             let emptied = list.pop_if(|last| {
                 last.size == 0
                     && is_sealed
@@ -322,6 +325,23 @@ impl Log {
             self.delete_below(start, Deletion::Duplicate, now)?;
         }
         Ok(())
+    }
+
+    /// Lets a move's copy remember the remote head, in case the original is lost before the swap.
+    pub fn note_remote_head_of(&mut self, original: &Log) {
+        if self.config.is_tiered {
+            original.requested_start().into_iter().for_each(|offset| self.set_requested_start(offset));
+            let text = format!("{}\n", original.log_start_offset());
+            // A disk that cannot take this change reports that with its next write.
+            let _ = self.disk.replace_later(&self.dir.join(TIERED_FILE), text.into_bytes());
+        }
+    }
+
+    /// Gives the copy of an interrupted move the remote head that it has noted. The epochs follow from the remote segments.
+    pub fn take_noted_remote_head(&mut self) -> Result<(), StorageError> {
+        let start = read_offset(&*self.disk, &self.dir.join(TIERED_FILE));
+        let start = start.filter(|start| *start < self.log_start && self.remote_head().is_empty());
+        start.map_or(Ok(()), |start| self.epochs.extend_to(start).map_err(|e| self.failed(e)))
     }
 
     /// Gives a move's empty copy the producers at its start. Its snapshots go to remote storage later, and have to list the transactions

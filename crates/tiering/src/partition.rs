@@ -44,6 +44,8 @@ pub struct Replica<'a> {
     pub is_leader: bool,
     /// The follower has fetched from the current leader.
     pub has_heard_leader: bool,
+    /// This is [`Offset::NONE`] unless the follower has.
+    pub leader_log_start: Offset,
     /// The replica is blank, and was elected for this leader epoch. It leads after [`Step::Lead`].
     pub pending_epoch: Option<LeaderEpoch>,
     pub high_watermark: Offset,
@@ -242,9 +244,12 @@ impl TieredPartition {
         let (local, coverage) = (replica.log.local_segments(), self.remote.coverage(replica.log));
         let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
         let may_expire = replica.is_leader && cx.may_delete;
-        let expired =
-            || retention.new_start().filter(|_| may_expire).map(|(offset, size)| Step::MoveStart { offset, size });
-        if let Some(step) = self.mend_head(replica, &coverage, cx).or_else(expired) {
+        let new_start = match replica.is_leader {
+            true => retention.new_start().filter(|_| may_expire),
+            false => retention.followed_start(replica.leader_log_start, self.remote.catalog()),
+        };
+        let expired = new_start.map(|(offset, size)| Step::MoveStart { offset, size });
+        if let Some(step) = self.mend_head(replica, &coverage, cx).or(expired) {
             return Some(step);
         }
         if !matches!(self.activity, Activity::Idle) {
@@ -332,7 +337,8 @@ impl TieredPartition {
                 return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
             }
             // A follower waits for its leader's start. The leader may still have the records, if Apache Kafka has purged their copies.
-            self.deleted_since_ms = replica.has_heard_leader.then(|| deleted_since_ms.unwrap_or(cx.now.mono_ms));
+            let is_kept = replica.has_heard_leader && replica.leader_log_start <= head.start;
+            self.deleted_since_ms = is_kept.then(|| deleted_since_ms.unwrap_or(cx.now.mono_ms));
             if cx.now.mono_ms - self.deleted_since_ms? < cx.leader_wait_ms {
                 return None;
             }

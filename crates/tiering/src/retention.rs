@@ -4,6 +4,7 @@ use protocol::Offset;
 use remote::RemoteSegment;
 use storage::{LocalSegment, Log};
 
+use crate::Catalog;
 use crate::coverage::{Coverage, Extent};
 
 /// `None` means no limit.
@@ -94,6 +95,16 @@ impl<'a> Retention<'a> {
         // Offsets that no segment holds leave with the records behind them.
         let has_expired_successor = self.limits.count_exceeding(self.local, self.now_ms) > 0;
         start.or((has_expired_successor && !self.log.remote_head().is_empty()).then_some((head_end, 0)))
+    }
+
+    /// Like [`Retention::new_start`], for a follower. It moves towards its leader's start as far as a recorded deletion or its own retention explains.
+    // DIFFERS: A Kafka follower takes any log start from its leader, so one replica's wrong start hides the remote records on all of them.
+    pub fn followed_start(&self, leader_start: Offset, catalog: &Catalog) -> Option<(Offset, u64)> {
+        let (head, epochs) = (self.log.remote_head(), self.log.epochs().entries());
+        let wanted = Some(leader_start.min(head.end)).filter(|wanted| *wanted > head.start)?;
+        let (expired_end, size) = self.new_start().unwrap_or_default();
+        let start = wanted.min(expired_end.max(catalog.deleted_end(epochs, self.log.end_offset())));
+        (start > head.start).then_some((start, if start == expired_end { size } else { 0 }))
     }
 
     /// Whether a segment that serves no offset of the log may be deleted.

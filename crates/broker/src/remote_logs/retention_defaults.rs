@@ -65,7 +65,7 @@ impl RetentionDefaults {
                 );
             }
             let unknown = if peer.awaited_until_ms.is_some() { Limits::default() } else { SHORTEST };
-            self.longest = self.longest.or_longer(peer.limits.unwrap_or(unknown));
+            self.longest = self.longest.or_longer(with_dynamic_values(peer.limits.unwrap_or(unknown), *id, world));
             if !registration.fenced && peer.next_request_ms <= now_ms {
                 peer.next_request_ms = i64::MAX;
                 outcomes.push(Outcome::Ask { broker: *id, purpose: Request::Retention(*id), request: request(*id) });
@@ -104,6 +104,17 @@ impl RetentionDefaults {
             ms: if is_set("retention.ms") { own.ms } else { longest.ms },
             bytes: if is_set("retention.bytes") { own.bytes } else { longest.bytes },
         }
+    }
+}
+
+/// The cluster's metadata override a broker's file, even while that broker is down.
+fn with_dynamic_values(limits: Limits, broker: NodeId, world: &World<'_>) -> Limits {
+    let dynamic = DynamicConfigs::of(world.image, broker);
+    let number =
+        |key| [dynamic.broker, dynamic.cluster].into_iter().find_map(|layer| layer?.get(key)?.trim().parse().ok());
+    Limits {
+        ms: number(TIME_KEYS[0].0).map_or(limits.ms, |ms| Limits::of(ms, -1).ms),
+        bytes: number(SIZE_KEY).map_or(limits.bytes, |bytes| Limits::of(-1, bytes).bytes),
     }
 }
 

@@ -242,6 +242,7 @@ impl Steps {
                 log: partition.log(),
                 is_leader: partition.is_leader(),
                 has_heard_leader: partition.leader_high_watermark().is_known(),
+                leader_log_start: partition.leader_log_start(),
                 pending_epoch: partition.is_leader_pending().then(|| partition.leader_epoch()),
                 high_watermark: partition.high_watermark(),
                 last_stable_offset: partition.last_stable_offset(),

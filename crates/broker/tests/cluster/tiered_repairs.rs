@@ -209,6 +209,23 @@ fn a_replica_whose_cleaner_never_ran_offloads_the_compacted_offsets_together() {
 }
 
 #[test]
+fn a_follower_keeps_its_remote_head_if_nothing_explains_its_leaders_start() {
+    let (mut cluster, topic) = tiered(2, &[]);
+    let [healthy, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.restart_changed(&[other], |_, disk| {
+        disk.put("/data/t-0/leader-epoch-checkpoint", b"0\n1\n0 12\n");
+        disk.put("/data/log-start-offset-checkpoint", b"0\n1\nt 0 12\n");
+    });
+    cluster.make_leader(topic, other);
+    cluster.write_numbers(topic, 14..15);
+    cluster.run(5_000);
+    assert_eq!(cluster.offset(topic, -2), Ok(12));
+    cluster.make_leader(topic, healthy);
+    cluster.run(1_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..15));
+}
+
+#[test]
 fn a_leader_with_a_shorter_default_retention_expires_nothing_until_all_brokers_have_it() {
     for local_bytes in ["1", "100000"] {
         let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);

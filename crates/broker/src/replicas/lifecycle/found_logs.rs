@@ -205,6 +205,7 @@ impl UnclaimedLogs {
             if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
                 tracing::info!(topic, partition = key.partition, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
                 let to = cx.dirs[found.dir].path.join(storage::partition_dir(topic, key.partition));
+                found.log.take_noted_remote_head()?;
                 found.log.rename_to(&to)?;
                 log = Some(found);
             }
