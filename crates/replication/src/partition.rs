@@ -71,6 +71,8 @@ pub struct FollowerAppend {
     pub appended: bool,
     pub high_watermark_moved: bool,
     pub log_start_moved: bool,
+    /// The leader has a new log start, and tiered storage has to decide about the remote records below it.
+    pub log_start_held: bool,
 }
 
 #[derive(Debug)]
@@ -415,15 +417,18 @@ impl Partition {
         self.leader_high_watermark = leader_high_watermark;
         let moved = self.follow_high_watermark();
         let appended = appended?.is_some();
-        self.leader_log_start = leader_log_start;
+        let is_new_start =
+            std::mem::replace(&mut self.leader_log_start, leader_log_start).offset != leader_log_start.offset;
         let log_start_moved = self.follow_log_start(now).map_err(AppendError::Storage)?;
-        Ok(FollowerAppend { appended, high_watermark_moved: moved, log_start_moved })
+        let log_start_held =
+            is_new_start && self.log.guards_remote_head() && leader_log_start.offset > self.log.log_start_offset();
+        Ok(FollowerAppend { appended, high_watermark_moved: moved, log_start_moved, log_start_held })
     }
 
-    fn follow_log_start(&mut self, now: Now) -> Result<bool, StorageError> {
+    /// Returns whether the log start has moved.
+    pub fn follow_log_start(&mut self, now: Now) -> Result<bool, StorageError> {
         let mut start = self.leader_log_start;
-        // No quarantine keeps remote records, so tiered storage decides about those that no user has deleted.
-        if !self.log.remote_head().is_empty() {
+        if self.log.guards_remote_head() {
             start.offset = start.offset.min(start.requested);
         }
         if !(self.log.log_start_offset() + 1..=self.high_watermark).contains(&start.offset) {

@@ -475,7 +475,9 @@ impl World {
     fn start_work(&mut self, node: i32, incarnation: u32, id: WorkId, work: Work) {
         let output = match work {
             Work::Job(job @ (Job::DeriveCredential(_) | Job::ProveScram(_))) => job.run(),
-            Work::Job(Job::Remote(store, job)) if !matches!(*job, tiering::Job::Export(..)) => {
+            Work::Job(Job::Remote(store, job))
+                if !matches!(*job, tiering::Job::Export(..) | tiering::Job::Snapshot(_)) =>
+            {
                 return self.start_remote_job(node, id, Job::Remote(store, job));
             }
             Work::Job(job) => {

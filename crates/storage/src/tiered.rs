@@ -70,6 +70,12 @@ impl Log {
         self.log_start_offset()..self.log_start
     }
 
+    /// No quarantine keeps remote records. If this is set, tiered storage judges a leader's log start that no user has asked for.
+    #[inline]
+    pub fn guards_remote_head(&self) -> bool {
+        self.config.may_be_tiered && !self.remote_head().is_empty()
+    }
+
     /// Whether the log has no record, and no evidence of where its records have ended. One that deletions have emptied keeps its last
     /// epoch, and a segment that begins at its end.
     pub fn has_unknown_end(&self) -> bool {
@@ -282,7 +288,14 @@ impl Log {
     /// Empties the log, and continues at the end of a remote segment.
     pub(crate) fn continue_behind(&mut self, state: &RemoteState, now: Now) -> Result<(), StorageError> {
         let own_start = self.log_start_offset().max(self.requested_start.unwrap_or_default());
-        let start = state.leader_start.map_or(own_start, |start| start.offset).min(state.end);
+        let mut start = state.leader_start.map_or(own_start, |start| start.offset).min(state.end);
+        let mut epochs = state.epochs.clone();
+        if let Some(kept) = self.epochs_of_kept_head(state, own_start) {
+            start = start.min(state.leader_start.map_or(own_start, |leader| leader.requested.max(own_start)));
+            epochs.splice(..0, kept.iter().copied());
+            epochs.dedup_by_key(|entry| entry.epoch);
+        }
+        let state = &RemoteState { epochs, ..state.clone() };
         self.save_requested_start();
         if !state.covers_log || state.end < self.next_offset {
             self.truncate_to(self.log_start, Reason::ExpiredByLeader, now)?;
@@ -291,6 +304,17 @@ impl Log {
         self.cancel_cleaning();
         self.abandon_cut();
         self.write_directly(|log| log.adopt_state(state, start, now).map_err(|e| log.failed_midway(&e)))
+    }
+
+    /// Returns the epochs that lead up to those of the new state, if the log has a remote head below its leader's start in the same history.
+    fn epochs_of_kept_head(&self, state: &RemoteState, own_start: Offset) -> Option<&[EpochEntry]> {
+        let (own, first) = (self.epochs.entries(), state.epochs.first()?);
+        let leader_start = state.leader_start.filter(|start| self.guards_remote_head() && start.offset > own_start)?;
+        let shared = leader_start.offset.max(first.start_offset);
+        let theirs = state.epochs.iter().rfind(|entry| entry.start_offset <= shared)?;
+        let is_same_history =
+            shared < self.next_offset.min(state.end) && self.epochs.epoch_at(shared) == Some(theirs.epoch);
+        is_same_history.then(|| &own[..own.partition_point(|entry| entry.start_offset < first.start_offset)])
     }
 
     /// The new segment comes last. Until it exists, recovery drops the new snapshot and the new epochs.

@@ -12,6 +12,8 @@ use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
 use crate::repair::{RepairAnswer, RepairRead};
 
 pub enum Job {
+    /// Replays the producer snapshot at the end of a local segment, if the log lacks it.
+    Snapshot(Box<SegmentExport>),
     /// Verifies a local segment and builds its side files. The remote segments lead up to its first new record, and are listed only if
     /// the log has a remote head.
     Export(Box<SegmentExport>, Vec<Arc<RemoteSegment>>),
@@ -41,6 +43,8 @@ pub enum JobResult {
         result: Result<Box<ExportedSegment>, StoreError>,
         lacks_snapshot: bool,
     },
+    /// This is `None` if the log has the snapshot, or is too damaged to give one.
+    Snapshot(Option<Vec<u8>>),
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
     /// A job without another result has ended.
@@ -63,6 +67,10 @@ impl Job {
                     remote => remote.and_then(run),
                 };
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
+            }
+            Job::Snapshot(export) => {
+                let exported = export.lacks_snapshot().then(|| export.run(None).ok()).flatten();
+                JobResult::Snapshot(exported.map(|exported| exported.snapshot))
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
             Job::Verify(segment, local) => JobResult::Status(store.verify_against(&segment, &local)),

@@ -129,6 +129,7 @@ enum Activity {
     },
     Uploading(Arc<RemoteSegment>, Annotations),
     Verifying(Uuid),
+    CheckingSnapshot(Offset),
     Finding,
     Resuming(Arc<RemoteSegment>),
     Deleting(Vec<Arc<RemoteSegment>>),
@@ -143,6 +144,8 @@ pub struct TieredPartition {
     series: Series,
     /// These segments were verified for the offload that is under way.
     verified: BTreeSet<Uuid>,
+    /// That offload has checked the producer snapshot at this offset.
+    checked_snapshot: Option<Offset>,
     /// This process has begun these copies and will not finish them.
     failed_copies: BTreeSet<Uuid>,
     /// This process has written objects for these segments, and has neither seen them finished nor deleted them.
@@ -188,7 +191,7 @@ impl TieredPartition {
     pub fn running_task(&self) -> Option<Task> {
         match self.activity {
             Activity::Exporting(_) | Activity::Announcing { .. } | Activity::Uploading(..) => Some(Task::Copy),
-            Activity::Verifying(_) | Activity::Resuming(_) => Some(Task::Verify),
+            Activity::Verifying(_) | Activity::CheckingSnapshot(_) | Activity::Resuming(_) => Some(Task::Verify),
             Activity::Finding => Some(Task::Find),
             Activity::Deleting(_) => Some(Task::Delete),
             Activity::Idle | Activity::Publishing => None,
@@ -378,7 +381,7 @@ impl TieredPartition {
         let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end);
         let ends = ends.filter(|end| allowed.contains(end) && series.is_none_or(|series| !series.is_replacement));
         if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
-            return Some(Step::Offload(end));
+            return Some(self.offload_with_snapshot(log, local.iter().find(|of| of.offsets.end == end)?, cx));
         }
         let Some(extent) = coverage.at(verified_end).filter(|_| ends.count() > 0) else {
             // A verification counts only for the deletion that follows it at once.
@@ -402,6 +405,20 @@ impl TieredPartition {
             extent.segment.clone(),
             log.local_batches(extent.segment.start..extent.segment.end),
         )))
+    }
+
+    /// A power failure may have cost the snapshot at the new local start, and only the segments before it can replay that.
+    fn offload_with_snapshot(&mut self, log: &Log, last: &LocalSegment, cx: &Context<'_>) -> Step {
+        let end = last.offsets.end;
+        let is_checked = self.checked_snapshot.take() == Some(end);
+        match (!is_checked).then(|| log.export(last.offsets.clone())).flatten() {
+            None => Step::Offload(end),
+            Some(_) if !cx.may_maintain => Step::Wait(Task::Verify),
+            Some(export) => {
+                self.activity = Activity::CheckingSnapshot(end);
+                Step::Run(Job::Snapshot(export))
+            }
+        }
     }
 
     fn is_store_confirmed(&self) -> bool {
@@ -662,6 +679,10 @@ impl TieredPartition {
                     self.remote.set_suspect(id, true);
                 }
                 self.fail(Task::Verify, error, cx);
+            }
+            (Activity::CheckingSnapshot(end), JobResult::Snapshot(replayed)) => {
+                self.checked_snapshot = Some(end);
+                return Vec::from_iter(replayed.map(|bytes| Step::KeepSnapshot(end, bytes)));
             }
             (Activity::Finding, JobResult::Status(result)) => self.on_search_ended(result, duty, cx),
             (Activity::Resuming(_), JobResult::State(Err(failure))) if !(is_loss(&failure.error) && has_waited) => {

@@ -97,6 +97,7 @@ impl Node {
             replicas::Outcome::MovedToRemote(key) => {
                 self.remote_logs.begin_restore(key, &self.replicas, &world!(self, now))
             }
+            replicas::Outcome::LogStartHeld(key) => self.remote_logs.on_log_start_held(key),
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::Strays(to, result) => self.reply(to, disasters::on_strays_listed(to, result)),
             replicas::Outcome::Respond(to, reply) => self.reply(to, reply),

@@ -48,6 +48,7 @@ impl RunningJob {
     /// Returns `None` for a job that does not use the store.
     fn of(job: &Job, now_ms: i64) -> Option<RunningJob> {
         let (task, requests, bytes) = match job {
+            Job::Snapshot(_) => return None,
             Job::Export(_, earlier) if earlier.is_empty() => return None,
             Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
@@ -115,7 +116,7 @@ impl Counters {
                 Some(&failure.error)
             }
             JobResult::Export { result: Err(error), .. } if error.kind != ErrorKind::Source => Some(error),
-            JobResult::Export { .. } => return,
+            JobResult::Export { .. } | JobResult::Snapshot(_) => return,
             _ => None,
         };
         if let JobResult::Records(Ok(records)) = result {

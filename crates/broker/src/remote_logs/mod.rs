@@ -253,6 +253,15 @@ impl RemoteLogs {
         self.deadline_ms = i64::MIN;
     }
 
+    /// The follower's own retention usually explains its leader's start at once. Otherwise the latest metadata may.
+    pub fn on_log_start_held(&mut self, key: PartitionKey) {
+        if self.partitions.contains_key(&key) {
+            self.metadata.refresh(key);
+            self.steps.wake(key);
+            self.deadline_ms = i64::MIN;
+        }
+    }
+
     pub fn begin_restore(&mut self, key: PartitionKey, replicas: &Replicas, world: &World<'_>) {
         let Some(entry) = self.partitions.get(&key) else {
             let topic = replicas.get(key).map(|partition| partition.topic.clone());

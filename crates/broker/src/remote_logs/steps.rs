@@ -350,10 +350,13 @@ impl Steps {
             }
             Step::Publish(records) => parts.metadata.publish(key, &records, world),
             Step::Wait(_) => {}
-            Step::MoveStart { offset, size } => change(&|log| {
-                tracing::info!(dir = %log.dir().display(), log_start = offset.0, "remote records have expired");
-                log.expire_remote_head(offset, size)
-            }),
+            Step::MoveStart { offset, size } => {
+                change(&|log| {
+                    tracing::info!(dir = %log.dir().display(), log_start = offset.0, "remote records have expired");
+                    log.expire_remote_head(offset, size)
+                });
+                parts.replicas.follow_log_start(key, world);
+            }
             Step::AdoptEpochs { epochs, end } => change(&|log| {
                 tracing::warn!(dir = %log.dir().display(), end = end.0, "the log takes its lost leader epochs from the remote segments");
                 log.adopt_remote_epochs(&epochs, end)

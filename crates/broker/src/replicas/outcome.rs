@@ -81,6 +81,8 @@ pub(crate) enum Outcome {
     RemoteRepair(super::RepairId, super::RepairFetch),
     /// The leader has this follower's next offset only in remote storage.
     MovedToRemote(PartitionKey),
+    /// The leader's log start has passed remote records of this follower.
+    LogStartHeld(PartitionKey),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Strays(ReplyTo, std::io::Result<Vec<chronicle::disasters::StrayInfo>>),

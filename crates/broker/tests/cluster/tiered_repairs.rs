@@ -209,6 +209,19 @@ fn a_replica_whose_cleaner_never_ran_offloads_the_compacted_offsets_together() {
 }
 
 #[test]
+fn a_follower_replays_a_lost_producer_snapshot_before_it_offloads_up_to_it() {
+    let (mut cluster, topic) = with_local_copies(2);
+    let (follower, path) = (cluster.partition(topic, 0).replicas[1], segment(28).with_extension("snapshot"));
+    let read = |cluster: &Cluster| cluster.members[&follower].disk.files_with(Path::new("/data/t-0"), "28.snapshot");
+    let intact = read(&cluster);
+    assert_eq!(intact.len(), 1);
+    cluster.restart_changed(&[follower], |_, disk| disk.put(&path, b"torn"));
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 28);
+    assert_eq!(read(&cluster), intact);
+}
+
+#[test]
 fn a_follower_keeps_its_remote_head_if_nothing_explains_its_leaders_start() {
     let (mut cluster, topic) = tiered(2, &[]);
     let [healthy, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
@@ -220,9 +233,31 @@ fn a_follower_keeps_its_remote_head_if_nothing_explains_its_leaders_start() {
     cluster.write_numbers(topic, 14..15);
     cluster.run(5_000);
     assert_eq!(cluster.offset(topic, -2), Ok(12));
+    // The follower then falls behind its leader's local start.
+    cluster.kill(healthy);
+    cluster.run(12_000);
+    cluster.write_numbers(topic, 15..26);
+    cluster.await_local_start(topic, 24);
+    cluster.start(healthy);
     cluster.make_leader(topic, healthy);
     cluster.run(1_000);
-    assert_eq!(cluster.consume(topic, 0), numbers(0..15));
+    assert_eq!(cluster.consume(topic, 0), numbers(0..26));
+}
+
+#[test]
+fn a_follower_that_has_missed_the_expiry_of_a_quiet_topic_revives_no_record() {
+    let (mut cluster, topic) = with_local_copies(2);
+    let follower = cluster.partition(topic, 0).replicas[1];
+    cluster.kill(follower);
+    for retention_ms in ["1", "-1"] {
+        cluster.run(12_000);
+        cluster.set("retention.ms", retention_ms);
+    }
+    cluster.start(follower);
+    cluster.run(12_000);
+    cluster.make_leader(topic, follower);
+    cluster.run(1_000);
+    assert_eq!(cluster.offset(topic, -2), Ok(30));
 }
 
 #[test]

@@ -199,6 +199,9 @@ impl ResponseHandler<'_> {
         if fed.log_start_moved {
             self.notices.push(Notice::LogStartMoved(key));
         }
+        if fed.log_start_held {
+            self.notices.push(Notice::Outcome(Outcome::LogStartHeld(key)));
+        }
         if fed.appended || fed.high_watermark_moved {
             agenda.touch(key);
         }

@@ -93,6 +93,13 @@ fn doubt_about_absence(
         dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.topic_id))
     };
     if let Some(found) = namesakes.find(|found| found.log.end_offset() > Offset::ZERO && is_likely_ours(found)) {
+        if found.is_future && found.log.topic_id() == Some(key.topic_id) {
+            return Some(format!(
+                "only {} is left, the copy of an unfinished move. Mount the disk with the original, or rename the copy to {topic}-{} and accept that it may be incomplete. Then restart this node",
+                found.log.dir().display(),
+                key.partition
+            ));
+        }
         return Some(format!(
             "{}/partition.metadata does not name the topic's id {}. Move the directory away if it belongs to another topic of that name, or else correct the file. Then restart this node",
             found.log.dir().display(),
