@@ -307,6 +307,7 @@ impl Log {
     }
 
     /// Returns the epochs that lead up to those of the new state, if the log has a remote head below its leader's start in the same history.
+    /// Local records without a copy would leave a hole in that head.
     fn epochs_of_kept_head(&self, state: &RemoteState, own_start: Offset) -> Option<&[EpochEntry]> {
         let (own, first) = (self.epochs.entries(), state.epochs.first()?);
         let leader_start = state.leader_start.filter(|start| self.guards_remote_head() && start.offset > own_start)?;
@@ -314,7 +315,8 @@ impl Log {
         let theirs = state.epochs.iter().rfind(|entry| entry.start_offset <= shared)?;
         let is_same_history =
             shared < self.next_offset.min(state.end) && self.epochs.epoch_at(shared) == Some(theirs.epoch);
-        is_same_history.then(|| &own[..own.partition_point(|entry| entry.start_offset < first.start_offset)])
+        (is_same_history && state.covers_log)
+            .then(|| &own[..own.partition_point(|entry| entry.start_offset < first.start_offset)])
     }
 
     /// The new segment comes last. Until it exists, recovery drops the new snapshot and the new epochs.
@@ -324,6 +326,10 @@ impl Log {
         let epochs = state.epochs.iter().filter(|entry| entry.start_offset < state.end);
         epochs.for_each(|entry| self.epochs.note(entry.epoch, entry.start_offset));
         self.epochs.forget_before(start);
+        // The epochs begin at the log start of the replica that has made the copy, which may have been wrong.
+        if let Some(first) = self.epochs.entries().first().filter(|_| state.leader_start.is_some()) {
+            self.epochs.restore(EpochEntry { start_offset: start, ..*first });
+        }
         self.epochs.save_durably()?;
         self.reset_segments(state.end, now)?;
         self.remove_snapshots(state.end)?;

@@ -242,6 +242,11 @@ fn a_follower_keeps_its_remote_head_if_nothing_explains_its_leaders_start() {
     cluster.make_leader(topic, healthy);
     cluster.run(1_000);
     assert_eq!(cluster.consume(topic, 0), numbers(0..26));
+    // The new replica continues behind a copy that has the wrong start in its epochs.
+    cluster.remove_replica_files(other);
+    cluster.make_leader(topic, other);
+    cluster.run(2_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..26));
 }
 
 #[test]

@@ -196,17 +196,21 @@ impl ResponseHandler<'_> {
             Ok(fed) => fed,
             Err(error) => return self.on_append_error(partition, asked.offset, error, world),
         };
+        self.report_log_start(key, &fed);
+        if fed.appended || fed.high_watermark_moved {
+            agenda.touch(key);
+        }
+        let chunk = Chunk { offset: asked.offset, end: high_watermark, bytes: records.len() };
+        self.on_appended(&mut replica, chunk, &fed, world)
+    }
+
+    fn report_log_start(&self, key: PartitionKey, fed: &FollowerAppend) {
         if fed.log_start_moved {
             self.notices.push(Notice::LogStartMoved(key));
         }
         if fed.log_start_held {
             self.notices.push(Notice::Outcome(Outcome::LogStartHeld(key)));
         }
-        if fed.appended || fed.high_watermark_moved {
-            agenda.touch(key);
-        }
-        let chunk = Chunk { offset: asked.offset, end: high_watermark, bytes: records.len() };
-        self.on_appended(&mut replica, chunk, &fed, world)
     }
 
     /// Returns how long the follower waits.
