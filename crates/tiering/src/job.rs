@@ -12,8 +12,9 @@ use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
 use crate::repair::{RepairAnswer, RepairRead};
 
 pub enum Job {
-    /// Replays the producer snapshot at the end of a local segment, if the log lacks it.
-    Snapshot(Box<SegmentExport>),
+    /// Gets the producer snapshot at the end of a local segment, if the log lacks it. A copy with the same end has it, and a replay is the
+    /// second choice.
+    Snapshot(Box<SegmentExport>, Option<Arc<RemoteSegment>>),
     /// Verifies a local segment and builds its side files. The remote segments lead up to its first new record, and are listed only if
     /// the log has a remote head.
     Export(Box<SegmentExport>, Vec<Arc<RemoteSegment>>),
@@ -43,7 +44,7 @@ pub enum JobResult {
         result: Result<Box<ExportedSegment>, StoreError>,
         lacks_snapshot: bool,
     },
-    /// This is `None` if the log has the snapshot, or is too damaged to give one.
+    /// This is `None` if the log has the snapshot, or if neither source gives it.
     Snapshot(Option<Vec<u8>>),
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
@@ -68,9 +69,10 @@ impl Job {
                 };
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
-            Job::Snapshot(export) => {
-                let exported = export.lacks_snapshot().then(|| export.run(None).ok()).flatten();
-                JobResult::Snapshot(exported.map(|exported| exported.snapshot))
+            Job::Snapshot(export, copy) => {
+                let copied = || Some(restore(store, copy.as_ref()?, None).ok()?.snapshot);
+                let replayed = || Some(export.run(None).ok()?.snapshot);
+                JobResult::Snapshot(export.lacks_snapshot().then(|| copied().or_else(replayed)).flatten())
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
             Job::Verify(segment, local) => JobResult::Status(store.verify_against(&segment, &local)),

@@ -416,7 +416,8 @@ impl TieredPartition {
             Some(_) if !cx.may_maintain => Step::Wait(Task::Verify),
             Some(export) => {
                 self.activity = Activity::CheckingSnapshot(end);
-                Step::Run(Job::Snapshot(export))
+                let copy = self.remote.coverage(log).at(end - 1).map(|extent| extent.segment.clone());
+                Step::Run(Job::Snapshot(export, copy.filter(|copy| copy.end == end)))
             }
         }
     }

@@ -48,7 +48,7 @@ impl RunningJob {
     /// Returns `None` for a job that does not use the store.
     fn of(job: &Job, now_ms: i64) -> Option<RunningJob> {
         let (task, requests, bytes) = match job {
-            Job::Snapshot(_) => return None,
+            Job::Snapshot(..) => return None,
             Job::Export(_, earlier) if earlier.is_empty() => return None,
             Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
