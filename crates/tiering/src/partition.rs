@@ -44,7 +44,7 @@ pub struct Replica<'a> {
     pub is_leader: bool,
     /// The follower has fetched from the current leader.
     pub has_heard_leader: bool,
-    /// This is [`Offset::NONE`] unless the follower has.
+    /// This is [`Offset::NONE`] until the follower has fetched from the current leader.
     pub leader_log_start: Offset,
     /// The replica is blank, and was elected for this leader epoch. It leads after [`Step::Lead`].
     pub pending_epoch: Option<LeaderEpoch>,
@@ -407,7 +407,7 @@ impl TieredPartition {
         )))
     }
 
-    /// A power failure may have cost the snapshot at the new local start, and only the segments before it can replay that.
+    /// A power failure may have cost the snapshot at the new local start, and no later replay can rebuild it.
     fn offload_with_snapshot(&mut self, log: &Log, last: &LocalSegment, cx: &Context<'_>) -> Step {
         let end = last.offsets.end;
         let is_checked = self.checked_snapshot.take() == Some(end);
