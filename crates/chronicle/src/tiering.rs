@@ -143,8 +143,8 @@ impl Problem {
         let (example, first, last) = self.example.clone().unwrap_or_default();
         format!(
             "consumers cannot read all of {names} on broker {node}, because no remote segment is listed for offsets {first} to \
-             {last} of {example}. Restore the lost records of __remote_log_metadata, or give the offsets up with \
-             `zwirn delete-records` and the offset {}.",
+             {last} of {example}. If `zwirn storage remote verify` finds one, make another replica the leader. Otherwise restore \
+             the lost records of __remote_log_metadata, or give the offsets up with `zwirn delete-records` and the offset {}.",
             last.saturating_add(1)
         )
     }

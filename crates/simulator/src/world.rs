@@ -476,7 +476,7 @@ impl World {
         let output = match work {
             Work::Job(job @ (Job::DeriveCredential(_) | Job::ProveScram(_))) => job.run(),
             Work::Job(Job::Remote(store, job))
-                if !matches!(*job, tiering::Job::Export(..) | tiering::Job::Snapshot(..)) =>
+                if !matches!(*job, tiering::Job::Export(..) | tiering::Job::Snapshot(_, None)) =>
             {
                 return self.start_remote_job(node, id, Job::Remote(store, job));
             }

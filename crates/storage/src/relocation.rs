@@ -14,7 +14,8 @@ impl Log {
     pub fn take_over(&mut self, original: &mut Log) -> Result<(), StorageError> {
         assert_eq!(self.next_offset, original.next_offset, "{}: the copy has a different log end", self.dir.display());
         self.epochs.copy_from(&original.epochs).map_err(|e| self.failed(e))?;
-        if original.config.is_tiered && !std::mem::replace(&mut self.config.is_tiered, true) {
+        if original.config.is_tiered {
+            self.config.is_tiered = true;
             self.save_tiered_mark();
         }
         self.producers = original.producers.clone();

@@ -367,11 +367,17 @@ impl Log {
         }
     }
 
-    /// Gives the copy of an interrupted move the remote head that it has noted. The epochs follow from the remote segments.
+    /// Gives a log that was the copy of an interrupted move the remote head that it has noted. The epochs follow from the remote segments.
     pub fn take_noted_remote_head(&mut self) -> Result<(), StorageError> {
-        let start = read_offset(&*self.disk, &self.dir.join(TIERED_FILE));
-        let start = start.filter(|start| *start < self.log_start && self.remote_head().is_empty());
-        start.map_or(Ok(()), |start| self.epochs.extend_to(start).map_err(|e| self.failed(e)))
+        let read = || read_offset(&*self.disk, &self.dir.join(TIERED_FILE));
+        let Some(start) = self.config.is_tiered.then(read).flatten() else { return Ok(()) };
+        if start < self.log_start && self.remote_head().is_empty() {
+            self.epochs.extend_to(start).map_err(|e| self.failed(e))?;
+            self.epochs.save_durably().map_err(|e| self.failed(e))?;
+        }
+        // The note would later bring expired records back.
+        self.save_tiered_mark();
+        Ok(())
     }
 
     /// Gives a move's empty copy the producers at its start. Its snapshots go to remote storage later, and have to list the transactions

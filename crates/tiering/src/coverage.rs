@@ -36,6 +36,14 @@ impl Extent {
         self.is_whole && !self.is_suspect
     }
 
+    /// Whether an offset has another epoch in the log, although a later one agrees.
+    fn contradicts(&self, epochs: &[EpochEntry]) -> bool {
+        let spans = epoch_spans(&self.segment.epochs, self.offsets.end);
+        spans.filter(|(_, span)| span.end > self.offsets.start).any(|(epoch, span)| {
+            [span.start.max(self.offsets.start), span.end - 1].into_iter().any(|at| epoch_at(epochs, at) != Some(epoch))
+        })
+    }
+
     /// A part of a segment has no known size. It counts as nothing, so that retention keeps too much rather than too little.
     pub fn counted_size(&self) -> u64 {
         if self.offsets == (self.segment.start..self.segment.end) { u64::from(self.segment.size) } else { 0 }
@@ -49,6 +57,8 @@ pub(crate) struct Coverage {
     sizes: Vec<u64>,
     /// These include the offsets before the first extent and after the last.
     gaps: Vec<Range<Offset>>,
+    /// The starts of the extents that contradict the log's epochs.
+    disputed: Vec<Offset>,
 }
 
 /// The offsets of each epoch that has any.
@@ -67,13 +77,18 @@ pub(crate) fn epoch_at(epochs: &[EpochEntry], offset: Offset) -> Option<LeaderEp
     epochs[..epochs.partition_point(|entry| entry.start_offset <= offset)].last().map(|entry| entry.epoch)
 }
 
+/// The offset up to which a segment belongs to the log with these epochs.
+pub(crate) fn agreed_end(segment: &RemoteSegment, epochs: &[EpochEntry], log_end: Offset) -> Option<Offset> {
+    epoch_spans(&segment.epochs, segment.end).rev().find_map(|(epoch, theirs)| {
+        let ours = span_at(epochs, epochs.binary_search_by_key(&epoch, |entry| entry.epoch).ok()?, log_end);
+        Some(theirs.end.min(ours.end)).filter(|end| *end > theirs.start.max(ours.start))
+    })
+}
+
 /// Returns the part of a segment that belongs to the log with these epochs.
 pub(crate) fn agreed_extent(entry: &Entry, epochs: &[EpochEntry], log_end: Offset) -> Option<Extent> {
     let Entry { segment, provenance } = entry;
-    let end = epoch_spans(&segment.epochs, segment.end).rev().find_map(|(epoch, theirs)| {
-        let ours = span_at(epochs, epochs.binary_search_by_key(&epoch, |entry| entry.epoch).ok()?, log_end);
-        Some(theirs.end.min(ours.end)).filter(|end| *end > theirs.start.max(ours.start))
-    })?;
+    let end = agreed_end(segment, epochs, log_end)?;
     let start = segment.start.max(segment.epochs.first()?.start_offset).max(epochs.first()?.start_offset);
     let (provenance, is_whole) = (*provenance, end == segment.end);
     (start < end).then(|| Extent {
@@ -122,7 +137,7 @@ fn choose_extents(copies: &[Extent], suspects: &Suspects) -> Vec<Extent> {
 
 impl Coverage {
     /// `copies` are the agreed extents of the finished segments, in the order of their starts.
-    pub fn new(copies: &[Extent], suspects: &Suspects) -> Coverage {
+    pub fn new(copies: &[Extent], suspects: &Suspects, epochs: &[EpochEntry]) -> Coverage {
         let extents = choose_extents(copies, suspects);
         let (mut sizes, mut gaps) = (Vec::with_capacity(extents.len() + 1), Vec::new());
         let (mut size, mut end) = (0, Offset::MIN);
@@ -133,7 +148,13 @@ impl Coverage {
         }
         sizes.push(size);
         gaps.push(end..Offset::MAX);
-        Coverage { extents, sizes, gaps }
+        let disputed = extents.iter().filter(|of| of.contradicts(epochs)).map(|of| of.offsets.start).collect();
+        Coverage { extents, sizes, gaps, disputed }
+    }
+
+    /// The start of the last extent before `end` that shows a wrong entry among the log's epochs.
+    pub fn last_dispute(&self, end: Offset) -> Option<Offset> {
+        self.disputed.iter().copied().rfind(|start| *start < end)
     }
 
     fn count_upto(&self, offset: Offset) -> usize {

@@ -1,5 +1,6 @@
 //! The work that waits for the store. Workers run it.
 
+use std::io;
 use std::sync::Arc;
 
 use protocol::{Offset, PartitionKey};
@@ -44,8 +45,8 @@ pub enum JobResult {
         result: Result<Box<ExportedSegment>, StoreError>,
         lacks_snapshot: bool,
     },
-    /// This is `None` if the log has the snapshot, or if neither source gives it.
-    Snapshot(Option<Vec<u8>>),
+    /// This is `None` if the log has the snapshot. The error has the kind `Source` if neither source can give it.
+    Snapshot(Result<Option<Vec<u8>>, StoreError>),
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
     /// A job without another result has ended.
@@ -61,7 +62,7 @@ impl Job {
         let delete = |segments: &[Arc<RemoteSegment>]| segments.iter().try_for_each(|segment| store.delete(segment));
         match self {
             Job::Export(export, earlier) => {
-                let run = |remote| export.run(remote).map_err(|e| StoreError::new(ErrorKind::Source, e.to_string()));
+                let run = |remote| export.run(remote).map_err(source_error);
                 let result = match earlier_transactions(store, &earlier, export.offsets().start) {
                     // No reader gets past a lost segment with an open transaction.
                     Err(error) if is_loss(&error) => run(None),
@@ -70,9 +71,8 @@ impl Job {
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
             Job::Snapshot(export, copy) => {
-                let copied = || Some(restore(store, copy.as_ref()?, None).ok()?.snapshot);
-                let replayed = || Some(export.run(None).ok()?.snapshot);
-                JobResult::Snapshot(export.lacks_snapshot().then(|| copied().or_else(replayed)).flatten())
+                let replace = || lost_snapshot(store, &export, copy.as_deref());
+                JobResult::Snapshot(export.lacks_snapshot().then(replace).transpose())
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
             Job::Verify(segment, local) => JobResult::Status(store.verify_against(&segment, &local)),
@@ -96,6 +96,23 @@ impl Job {
 /// Whether an error shows that a segment's objects are of no use, and not only out of reach.
 pub(crate) fn is_loss(error: &StoreError) -> bool {
     matches!(error.kind, ErrorKind::NotFound | ErrorKind::Damaged)
+}
+
+fn source_error(error: io::Error) -> StoreError {
+    StoreError::new(ErrorKind::Source, error.to_string())
+}
+
+/// A replay knows no producer from before its first snapshot, so it is no substitute for a store that is only out of reach.
+fn lost_snapshot(
+    store: &SegmentStore,
+    export: &SegmentExport,
+    copy: Option<&RemoteSegment>,
+) -> Result<Vec<u8>, StoreError> {
+    match copy.map(|copy| restore(store, copy, None)) {
+        Some(Ok(state)) => Ok(state.snapshot),
+        Some(Err(failure)) if !is_loss(&failure.error) => Err(failure.error),
+        _ => export.run(None).map(|replayed| replayed.snapshot).map_err(source_error),
+    }
 }
 
 /// Returns the producers at the end of a segment.

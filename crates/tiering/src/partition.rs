@@ -7,113 +7,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use faults::Fault;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use remote::{ErrorKind, RemoteSegment, StoreError};
-use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState, SegmentExport};
+use storage::{ExportedSegment, LocalSegment, Log, SegmentExport};
 
-use crate::cleaned::{Series, SeriesPlan, cleaned_end, lacks_first_segments, oldest};
+use crate::cleaned::{Series, SeriesPlan};
 use crate::coverage::{Coverage, Extent, epoch_at};
+use crate::head::HeadRepair;
 use crate::job::is_loss;
-use crate::lost_epochs::head_epochs;
 use crate::next_copy::NextCopy;
+use crate::offload::{Offload, OffloadStep};
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
-use crate::{Annotations, Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble};
+use crate::{
+    Annotations, Catalog, Context, Duty, Job, JobResult, MetadataRecord, RemoteLog, Replica, Step, Task, Trouble,
+};
 
 /// The segments of one deletion.
 const DELETIONS_MAX: usize = 64;
 /// A leader makes no further copy while the objects of this many failed ones remain, so a dead store does not fill the metadata topic.
 const FAILED_COPIES_MAX: usize = 3;
-
-/// Deliberate bugs with which the simulator tests its checkers. All are off in a real node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PlantedFaults {
-    /// A failed upload counts as finished, and no replica verifies it.
-    pub trust_failed_uploads: Fault,
-    /// The leader deletes every segment that does not belong to its log, as Kafka does.
-    pub delete_other_histories: Fault,
-}
-
-pub struct Replica<'a> {
-    pub topic: &'a str,
-    pub log: &'a Log,
-    pub is_leader: bool,
-    /// The follower has fetched from the current leader.
-    pub has_heard_leader: bool,
-    /// This is [`Offset::NONE`] until the follower has fetched from the current leader.
-    pub leader_log_start: Offset,
-    /// The replica is blank, and was elected for this leader epoch. It leads after [`Step::Lead`].
-    pub pending_epoch: Option<LeaderEpoch>,
-    pub high_watermark: Offset,
-    pub last_stable_offset: Offset,
-    pub policy: Policy,
-}
-
-/// This broker's role for the partition.
-pub enum Duty<'a> {
-    Replica(Replica<'a>),
-    /// The topic has left tiered storage, and this broker leads the partition (KIP-950).
-    Purge,
-    TopicDeleted,
-    /// The broker only cleans up after its own copies.
-    None,
-}
-
-pub struct Context<'a> {
-    pub broker: NodeId,
-    pub now: Now,
-    /// The wall-clock time by which remote records expire.
-    pub retention_now_ms: i64,
-    /// The broker is in contact with the controller, so its metadata are current enough to delete by.
-    pub may_delete: bool,
-    /// A worker is free, and the quota allows a copy.
-    pub may_copy: bool,
-    /// A worker is free for a verification or a deletion.
-    pub may_maintain: bool,
-    pub may_roll: bool,
-    pub custom_bytes_max: usize,
-    pub retry: RetryPolicy,
-    /// The time for which a leader waits for another broker's copy to finish, or for missing objects to come back.
-    pub grace_ms: i64,
-    /// The time in which a leader takes a step and its followers read of it.
-    pub leader_wait_ms: i64,
-    pub planted: PlantedFaults,
-    pub rng: &'a mut fastrand::Rng,
-}
-
-pub enum Step {
-    /// [`TieredPartition::on_job_done`] follows.
-    Run(Job),
-    /// [`TieredPartition::on_published`] follows once the catalog has the records.
-    Publish(Vec<MetadataRecord>),
-    /// The task has work and no worker.
-    Wait(Task),
-    /// See [`Log::expire_remote_head`].
-    MoveStart {
-        offset: Offset,
-        size: u64,
-    },
-    /// See [`Log::adopt_remote_epochs`].
-    AdoptEpochs {
-        epochs: Vec<EpochEntry>,
-        end: Offset,
-    },
-    /// See [`Log::reclaim_remote_head`].
-    Reclaim(Offset),
-    Offload(Offset),
-    /// The active segment has outlasted the local retention, or is needed in remote storage.
-    Roll,
-    /// See [`Log::keep_snapshot`].
-    KeepSnapshot(Offset, Vec<u8>),
-    /// An export has found damage in the local segment that holds this offset.
-    CheckSegment(Offset),
-    /// The elected replica begins to lead, behind remote storage if that has any segment.
-    Lead(Option<RemoteState>),
-}
 
 #[derive(Default)]
 enum Activity {
@@ -142,21 +58,12 @@ pub struct TieredPartition {
     activity: Activity,
     troubles: Troubles,
     series: Series,
-    /// These segments were verified for the offload that is under way.
-    verified: BTreeSet<Uuid>,
-    /// That offload has checked the producer snapshot at this offset.
-    checked_snapshot: Option<Offset>,
+    head: HeadRepair,
+    offload: Offload,
     /// This process has begun these copies and will not finish them.
     failed_copies: BTreeSet<Uuid>,
     /// This process has written objects for these segments, and has neither seen them finished nor deleted them.
     written: BTreeMap<Uuid, Arc<RemoteSegment>>,
-    /// The catalog version and the offset with which the log's lost epochs were last looked for.
-    epochs_sought: Option<(u64, Offset)>,
-    /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
-    deleted_since_ms: Option<i64>,
-    has_reclaimed: bool,
-    /// This follower has had expired segments since then, and no response from its leader.
-    unheard_since_ms: Option<i64>,
     /// The time at which this follower has found that it has to replace a copy of its records.
     replacing_since_ms: Option<i64>,
     /// The active segment was rolled for a copy of this offset.
@@ -176,7 +83,8 @@ impl TieredPartition {
 
     /// The metadata topic has lost records, and is read again from its start.
     pub fn forget_catalog(&mut self) {
-        (self.remote, self.epochs_sought) = Default::default();
+        self.remote = RemoteLog::default();
+        self.head.forget_search();
     }
 
     pub fn troubles(&self) -> impl Iterator<Item = (Task, &Trouble)> {
@@ -232,7 +140,7 @@ impl TieredPartition {
         }
         let Duty::Replica(replica) = duty else {
             [Task::Copy, Task::Verify].into_iter().for_each(|task| self.troubles.clear(task));
-            self.has_reclaimed = false;
+            self.head = HeadRepair::default();
             return self.delete_all(key, duty, cx);
         };
         if let Some(epoch) = replica.pending_epoch {
@@ -252,7 +160,7 @@ impl TieredPartition {
             false => retention.followed_start(replica.leader_log_start, self.remote.catalog()),
         };
         let expired = new_start.map(|(offset, size)| Step::MoveStart { offset, size });
-        if let Some(step) = self.mend_head(replica, &coverage, cx).or(expired) {
+        if let Some(step) = self.head.next_step(replica, self.remote.catalog(), &coverage, cx).or(expired) {
             return Some(step);
         }
         if !matches!(self.activity, Activity::Idle) {
@@ -317,40 +225,6 @@ impl TieredPartition {
         Some(Step::Run(Job::Restore { segment, replaced: Some(Vec::new()) }))
     }
 
-    /// Looks for the reason why no segment holds a part of the remote head.
-    fn mend_head(&mut self, replica: &Replica<'_>, coverage: &Coverage, cx: &Context<'_>) -> Option<Step> {
-        let (log, catalog) = (replica.log, self.remote.catalog());
-        let (head, epochs) = (log.remote_head(), log.epochs().entries());
-        let (gaps, deleted_since_ms) = (coverage.gaps(head.clone()), self.deleted_since_ms.take());
-        let Some((first, last)) = gaps.first().zip(gaps.last()) else {
-            let is_lost = lacks_first_segments(log, coverage);
-            return (is_lost && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(head.start));
-        };
-        // The log's first epoch may stand in for lost ones.
-        let sought = (catalog.version(), epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end)));
-        if first.start < sought.1
-            && self.epochs_sought.replace(sought) != Some(sought)
-            && let Some((epochs, end)) = head_epochs(catalog, log)
-        {
-            return Some(Step::AdoptEpochs { epochs, end });
-        }
-        let deleted_end = catalog.deleted_end(epochs, log.end_offset());
-        if first.start == head.start && deleted_end > head.start {
-            if replica.is_leader {
-                return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
-            }
-            // A follower waits for its leader's start. The leader may still have the records, if Apache Kafka has purged their copies.
-            let is_kept = replica.has_heard_leader && replica.leader_log_start <= head.start;
-            self.deleted_since_ms = is_kept.then(|| deleted_since_ms.unwrap_or(cx.now.mono_ms));
-            if cx.now.mono_ms - self.deleted_since_ms? < cx.leader_wait_ms {
-                return None;
-            }
-        }
-        (last.end == head.end && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(last.start))
-    }
-
-    /// Deletes the local segments that the local retention no longer keeps.
-    // DIFFERS: Kafka deletes a local segment once the metadata list a copy. Here each replica first reads and verifies that copy.
     fn offload(
         &mut self,
         replica: &Replica<'_>,
@@ -359,67 +233,30 @@ impl TieredPartition {
         series: Option<SeriesPlan>,
         cx: &Context<'_>,
     ) -> Option<Step> {
-        let (log, policy, start) = (replica.log, replica.policy, replica.log.local_start());
-        let count = if policy.copies { policy.local.count_exceeding(local, cx.now.wall_ms) } else { 0 };
-        // The leader's first response says whether the topic was compacted, which only a log without a remote head can heed.
-        let is_unheard = count > 0 && !replica.is_leader && !replica.has_heard_leader && log.remote_head().is_empty();
-        self.unheard_since_ms = is_unheard.then(|| self.unheard_since_ms.unwrap_or(cx.now.mono_ms));
-        let is_waiting = self.unheard_since_ms.is_some_and(|since_ms| cx.now.mono_ms - since_ms < cx.leader_wait_ms);
-        let expired = oldest(local, if is_waiting { 0 } else { count }, log);
-        let committed = expired.iter().take_while(|segment| segment.offsets.end <= replica.high_watermark);
-        if cx.may_roll && committed.clone().count() == local.len() && local.last()?.size > 0 {
-            return Some(Step::Roll);
-        }
-        let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
-        // A replica that lags may be elected without the records in whose favour a copy was cleaned.
-        let is_usable = |extent: &Extent| {
-            let horizon = extent.provenance.annotations.horizon;
-            extent.is_whole && horizon.is_none_or(|horizon| horizon.end_offset <= replica.high_watermark)
-        };
-        let (verified_end, whole_end) = (coverage.reach(start, is_verified), coverage.reach(start, is_usable));
-        let allowed = cleaned_end(log, local).unwrap_or(start + 1)..=whole_end;
-        let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end);
-        let ends = ends.filter(|end| allowed.contains(end) && series.is_none_or(|series| !series.is_replacement));
-        if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
-            return Some(self.offload_with_snapshot(log, local.iter().find(|of| of.offsets.end == end)?, cx));
-        }
-        let Some(extent) = coverage.at(verified_end).filter(|_| ends.count() > 0) else {
-            // A verification counts only for the deletion that follows it at once.
-            self.verified.clear();
+        let Some(step) = self.offload.next_step(replica, local, coverage, series, cx) else {
             self.troubles.clear(Task::Verify);
             return None;
         };
-        if self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
-            self.verified.clear();
-            return None;
-        }
-        if !cx.may_maintain {
-            return Some(Step::Wait(Task::Verify));
-        }
-        let id = extent.segment.id;
-        if cx.planted.trust_failed_uploads.is_on() {
-            return Some(Step::Offload(extent.offsets.end.min(replica.high_watermark)));
-        }
-        self.activity = Activity::Verifying(id);
-        Some(Step::Run(Job::Verify(
-            extent.segment.clone(),
-            log.local_batches(extent.segment.start..extent.segment.end),
-        )))
-    }
-
-    /// A power failure may have cost the snapshot at the new local start, and no later replay can rebuild it.
-    fn offload_with_snapshot(&mut self, log: &Log, last: &LocalSegment, cx: &Context<'_>) -> Step {
-        let end = last.offsets.end;
-        let is_checked = self.checked_snapshot.take() == Some(end);
-        match (!is_checked).then(|| log.export(last.offsets.clone())).flatten() {
-            None => Step::Offload(end),
-            Some(_) if !cx.may_maintain => Step::Wait(Task::Verify),
-            Some(export) => {
-                self.activity = Activity::CheckingSnapshot(end);
-                let copy = self.remote.coverage(log).at(end - 1).map(|extent| extent.segment.clone());
-                Step::Run(Job::Snapshot(export, copy.filter(|copy| copy.end == end)))
+        Some(match step {
+            OffloadStep::Roll => Step::Roll,
+            OffloadStep::Delete(end) => Step::Offload(end),
+            OffloadStep::Verify(_) if self.troubles.is_paused(Task::Verify, cx.now.mono_ms) => {
+                self.offload.forget_verified();
+                return None;
             }
-        }
+            _ if !cx.may_maintain => Step::Wait(Task::Verify),
+            OffloadStep::Verify(extent) if cx.planted.trust_failed_uploads.is_on() => {
+                Step::Offload(extent.offsets.end.min(replica.high_watermark))
+            }
+            OffloadStep::Verify(Extent { segment, .. }) => {
+                self.activity = Activity::Verifying(segment.id);
+                Step::Run(Job::Verify(segment.clone(), replica.log.local_batches(segment.start..segment.end)))
+            }
+            OffloadStep::CheckSnapshot(export, copy) => {
+                self.activity = Activity::CheckingSnapshot(export.offsets().end);
+                Step::Run(Job::Snapshot(export, copy))
+            }
+        })
     }
 
     fn is_store_confirmed(&self) -> bool {
@@ -672,7 +509,7 @@ impl TieredPartition {
             (Activity::Verifying(id), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Verify);
                 self.remote.set_suspect(id, false);
-                self.verified.insert(id);
+                self.offload.on_verified(id);
                 self.has_found_segment = true;
             }
             (Activity::Verifying(id), JobResult::Status(Err(error))) => {
@@ -681,9 +518,16 @@ impl TieredPartition {
                 }
                 self.fail(Task::Verify, error, cx);
             }
-            (Activity::CheckingSnapshot(end), JobResult::Snapshot(replayed)) => {
-                self.checked_snapshot = Some(end);
-                return Vec::from_iter(replayed.map(|bytes| Step::KeepSnapshot(end, bytes)));
+            (Activity::CheckingSnapshot(_), JobResult::Snapshot(Err(error))) if error.kind != ErrorKind::Source => {
+                self.offload.forget_verified();
+                self.fail(Task::Verify, error, cx);
+            }
+            (Activity::CheckingSnapshot(end), JobResult::Snapshot(result)) => {
+                self.offload.on_snapshot_checked(end);
+                return match result {
+                    Ok(found) => Vec::from_iter(found.map(|bytes| Step::KeepSnapshot(end, bytes))),
+                    Err(error) => vec![Step::ReportLostSnapshot(end, error)],
+                };
             }
             (Activity::Finding, JobResult::Status(result)) => self.on_search_ended(result, duty, cx),
             (Activity::Resuming(_), JobResult::State(Err(failure))) if !(is_loss(&failure.error) && has_waited) => {
@@ -759,7 +603,7 @@ impl TieredPartition {
         match result {
             Ok(custom) if self.may_finish(segment, duty) => {
                 self.troubles.clear(Task::Copy);
-                self.verified.insert(segment.id);
+                self.offload.on_verified(segment.id);
                 self.has_found_segment = true;
                 let records = self.series.add(RemoteSegment { custom, ..segment.clone() }, annotations)?;
                 return self.publish(records);

@@ -10,7 +10,7 @@ use protocol::wire::Uuid;
 use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::{AbortedTxn, LocalMarkers, Log, RecordQuery, TimestampOffset};
 
-use crate::coverage::{Coverage, Extent, epoch_at};
+use crate::coverage::{Coverage, Extent, agreed_end, epoch_at};
 use crate::job::{is_loss, parse_snapshot};
 
 /// One read passes this many segments that have no further record.
@@ -46,8 +46,8 @@ pub struct RemoteRecords {
 impl RemoteRecords {
     /// A truncation may have overtaken the read.
     pub fn belong_to(&self, log: &Log) -> bool {
-        let last = self.headers.last().map(BatchHeader::last_offset).filter(|last| *last < log.end_offset());
-        last.is_some_and(|last| log.epochs().epoch_at(last) == epoch_at(&self.segment.epochs, last))
+        let end = agreed_end(&self.segment, log.epochs().entries(), log.end_offset());
+        self.headers.last().is_some_and(|last| Some(last.last_offset()) < end)
     }
 }
 

@@ -39,7 +39,7 @@ impl View {
         }
         // A segment's epochs can begin after its start.
         copies.sort_by_key(|extent| extent.offsets.start);
-        let coverage = Arc::new(Coverage::new(&copies, suspects));
+        let coverage = Arc::new(Coverage::new(&copies, suspects, &epochs));
         let unused = Arc::new(UnusedCopies::new(&copies, foreign, &coverage));
         let log_end = log.end_offset().min(segments_end);
         View { coverage, unused, catalog_version: catalog.version(), epochs, segments_end, log_end }

@@ -48,7 +48,8 @@ impl RunningJob {
     /// Returns `None` for a job that does not use the store.
     fn of(job: &Job, now_ms: i64) -> Option<RunningJob> {
         let (task, requests, bytes) = match job {
-            Job::Snapshot(..) => return None,
+            Job::Snapshot(_, None) => return None,
+            Job::Snapshot(export, _) => (VERIFY, 1, export.size()),
             Job::Export(_, earlier) if earlier.is_empty() => return None,
             Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
@@ -115,7 +116,11 @@ impl Counters {
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) | JobResult::State(Err(failure)) => {
                 Some(&failure.error)
             }
-            JobResult::Export { result: Err(error), .. } if error.kind != ErrorKind::Source => Some(error),
+            JobResult::Export { result: Err(error), .. } | JobResult::Snapshot(Err(error))
+                if error.kind != ErrorKind::Source =>
+            {
+                Some(error)
+            }
             JobResult::Export { .. } | JobResult::Snapshot(_) => return,
             _ => None,
         };

@@ -358,7 +358,7 @@ impl Steps {
                 parts.replicas.follow_log_start(key, world);
             }
             Step::AdoptEpochs { epochs, end } => change(&|log| {
-                tracing::warn!(dir = %log.dir().display(), end = end.0, "the log takes its lost leader epochs from the remote segments");
+                tracing::warn!(dir = %log.dir().display(), end = end.0, "the log takes its lost or damaged leader epochs from the remote segments");
                 log.adopt_remote_epochs(&epochs, end)
             }),
             Step::Reclaim(from) => change(&|log| {
@@ -378,6 +378,10 @@ impl Steps {
                     partition.log_mut().keep_snapshot(offset, bytes);
                 }
             }
+            Step::ReportLostSnapshot(offset, error) => change(&|log| {
+                tracing::warn!(dir = %log.dir().display(), offset = offset.0, %error, "the producer snapshot at the new local start is lost, so this replica may accept the retries of earlier producers; check the disk");
+                Ok(())
+            }),
             Step::Lead(remote) => {
                 if let Some((state, partition)) = remote.as_ref().zip(parts.replicas.get(key)) {
                     tracing::warn!(

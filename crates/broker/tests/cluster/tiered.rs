@@ -406,7 +406,24 @@ fn a_move_to_another_directory_keeps_the_remote_head() {
         cluster.write_numbers(topic, end - 4..end);
         cluster.await_local_start(topic, end - 2);
         assert_eq!(cluster.consume(topic, 0), numbers(0..end));
+        let note = cluster.members[&cluster.leader(topic)].disk.read(&Path::new(dir).join("t-0/zwirn-tiered"));
+        assert_eq!(note.expect("it exists"), b"");
     }
+}
+
+/// The copy of a move has no epochs below its segments, and the original's log start in `zwirn-tiered`.
+#[test]
+fn a_copy_that_an_operator_has_renamed_takes_its_noted_remote_head_once() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    let (leader, note) = (cluster.leader(topic), Path::new("/data/t-0/zwirn-tiered"));
+    cluster.restart_changed(&[leader], |_, disk| {
+        disk.put("/data/t-0/leader-epoch-checkpoint", b"0\n1\n0 12\n");
+        disk.put("/data/log-start-offset-checkpoint", b"0\n0\n");
+        disk.put(note, b"4\n");
+    });
+    cluster.run(10_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(4..14));
+    assert_eq!(cluster.members[&leader].disk.read(note).expect("it exists"), b"");
 }
 
 #[test]

@@ -208,17 +208,67 @@ fn a_replica_whose_cleaner_never_ran_offloads_the_compacted_offsets_together() {
     cluster.await_local_start(topic, 16);
 }
 
+/// No copy ends where the follower's segments do if it has rolled them at other offsets.
 #[test]
-fn a_follower_replays_a_lost_producer_snapshot_before_it_offloads_up_to_it() {
-    let (mut cluster, topic) = with_local_copies(2);
-    let (follower, path) = (cluster.partition(topic, 0).replicas[1], segment(28).with_extension("snapshot"));
-    let read = |cluster: &Cluster| cluster.members[&follower].disk.files_with(Path::new("/data/t-0"), "28.snapshot");
-    let intact = read(&cluster);
-    assert_eq!(intact.len(), 1);
-    cluster.restart_changed(&[follower], |_, disk| disk.put(&path, b"torn"));
-    cluster.set("local.retention.bytes", "1");
-    cluster.await_local_start(topic, 28);
-    assert_eq!(read(&cluster), intact);
+fn a_follower_replaces_a_lost_producer_snapshot_before_it_offloads_up_to_it() {
+    for (segment_bytes, start) in [("300", 36), ("400", 33)] {
+        let (mut cluster, topic) = with_local_copies(2);
+        let follower = cluster.partition(topic, 0).replicas[1];
+        cluster.kill(follower);
+        cluster.run(12_000);
+        let mut producer = cluster.init("p", 600_000);
+        cluster.write("p", &mut producer, topic, "x");
+        assert_eq!(cluster.end("p", &mut producer, true), ErrorCode::None);
+        cluster.run(500);
+        cluster.write_numbers(topic, 32..38);
+        cluster.set("internal.segment.bytes", segment_bytes);
+        cluster.start(follower);
+        cluster.run(12_000);
+        let name = format!("{start}.snapshot");
+        let read = |cluster: &Cluster| cluster.members[&follower].disk.files_with(Path::new("/data/t-0"), &name);
+        let intact = read(&cluster);
+        assert_eq!(intact.len(), 1, "{:?}", cluster.local_segments(follower));
+        cluster.restart_changed(&[follower], |_, disk| disk.put(segment(start).with_extension("snapshot"), b"torn"));
+        cluster.set("local.retention.bytes", "1");
+        cluster.run(10_000);
+        assert_eq!((cluster.local_segments(follower)[0], read(&cluster)), (start, intact));
+    }
+}
+
+/// The epochs begin at 0, 14 and 22, within the segments. A new replica gets the wrong ones from the last copy.
+#[test]
+fn the_metadata_correct_a_wrong_digit_in_the_epochs_of_the_remote_head() {
+    let wrong = [[4, 22], [10, 22], [15, 22], [16, 22], [14, 20], [14, 26], [14, 32]];
+    for (starts, is_in_store) in wrong.into_iter().flat_map(|starts| [(starts, false), (starts, true)]) {
+        let (mut cluster, topic) = tiered(1, &[]);
+        let leader = cluster.leader(topic);
+        for offsets in [14..22, 22..42] {
+            cluster.restart_changed(&[leader], |_, _| {});
+            cluster.run_until_ready();
+            cluster.write_numbers(topic, offsets);
+        }
+        cluster.await_local_start(topic, 40);
+        let path = Path::new("/data/t-0/leader-epoch-checkpoint");
+        let intact = String::from_utf8(cluster.members[&leader].disk.read(path).expect("it exists")).expect("text");
+        let text =
+            intact.replace(" 14\n", &format!(" {:02}\n", starts[0])).replace(" 22\n", &format!(" {}\n", starts[1]));
+        assert_ne!(text, intact);
+        if is_in_store {
+            let key = cluster.remote_log(36).replace(".log", ".indexes");
+            let mut object = cluster.store.object(&key).expect("it exists");
+            let at = object.windows(text.len()).position(|bytes| bytes == intact.as_bytes()).expect("the epochs");
+            object[at..at + text.len()].copy_from_slice(text.as_bytes());
+            cluster.store.insert(&key, object);
+            cluster.reassign_tiered(leader, vec![leader % 3 + 1]);
+        } else {
+            cluster.restart_changed(&[leader], |_, disk| disk.put(path, text.as_bytes()));
+        }
+        cluster.run(10_000);
+        assert_eq!(cluster.leader(topic) != leader, is_in_store);
+        assert_eq!(cluster.consume(topic, 0), numbers(0..42), "{starts:?}");
+        let corrected = cluster.members[&cluster.leader(topic)].disk.read(path).expect("it exists");
+        assert!(corrected[4..].starts_with(&intact.as_bytes()[4..]), "{starts:?}");
+    }
 }
 
 #[test]

@@ -205,11 +205,12 @@ impl UnclaimedLogs {
             if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
                 tracing::info!(topic, partition = key.partition, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
                 let to = cx.dirs[found.dir].path.join(storage::partition_dir(topic, key.partition));
-                found.log.take_noted_remote_head()?;
                 found.log.rename_to(&to)?;
                 log = Some(found);
             }
         }
+        // An operator can rename such a copy too.
+        log.iter_mut().try_for_each(|found| found.log.take_noted_remote_head())?;
         for copy in &mut copies {
             copy.log.update_config(settings::log_config(
                 &settings::topic_config(world.image, world.config, topic),

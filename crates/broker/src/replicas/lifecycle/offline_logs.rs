@@ -95,7 +95,7 @@ fn doubt_about_absence(
     if let Some(found) = namesakes.find(|found| found.log.end_offset() > Offset::ZERO && is_likely_ours(found)) {
         if found.is_future && found.log.topic_id() == Some(key.topic_id) {
             return Some(format!(
-                "only {} is left, the copy of an unfinished move. Mount the disk with the original, or rename the copy to {topic}-{} and accept that it may be incomplete and lacks any remote records. Then restart this node",
+                "only {} is left, the copy of an unfinished move. Mount the disk with the original, or rename the copy to {topic}-{} and accept that it may be incomplete. Then restart this node",
                 found.log.dir().display(),
                 key.partition
             ));
