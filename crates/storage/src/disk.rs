@@ -156,18 +156,17 @@ pub trait Disk: Send + Sync {
     /// Replaces a small file as Kafka does: it writes and syncs `<path>.tmp`, renames it, and syncs
     /// the directory.
     fn write_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut tmp = path.as_os_str().to_owned();
-        tmp.push(".tmp");
-        let tmp = PathBuf::from(tmp);
-        let file = self.create_side_file(&tmp)?;
-        file.write_at(&mut [IoSlice::new(bytes)], 0)?;
-        file.sync()?;
-        self.rename_side_file(&tmp, path)?;
-        match path.parent() {
-            Some(dir) => self.sync_dir(dir),
-            None => Ok(()),
-        }
+        write_through_tmp(self, path, bytes)
     }
+}
+
+pub(crate) fn write_through_tmp(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let tmp = path.with_added_extension("tmp");
+    let file = disk.create_side_file(&tmp)?;
+    file.write_at(&mut [IoSlice::new(bytes)], 0)?;
+    file.sync()?;
+    disk.rename_side_file(&tmp, path)?;
+    path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
 }
 
 pub(crate) fn unless_missing(result: io::Result<()>) -> io::Result<()> {

@@ -37,6 +37,8 @@ pub struct LeaderEpochs {
     is_dirty: bool,
     /// The file had no entries when the log was opened.
     was_empty: bool,
+    /// See [`Log::has_unconfirmed_history`](crate::Log::has_unconfirmed_history). This is the log start that the entries have to reach.
+    pub(crate) noted_start: Option<Offset>,
 }
 
 impl LeaderEpochs {
@@ -48,6 +50,7 @@ impl LeaderEpochs {
             entries: Vec::new(),
             is_dirty: false,
             was_empty: false,
+            noted_start: None,
         };
         if let Err(error) = epochs.load() {
             tracing::warn!(%error, "the leader epochs cannot be read and are rebuilt from the batches");

@@ -15,7 +15,7 @@ impl Log {
         assert_eq!(self.next_offset, original.next_offset, "{}: the copy has a different log end", self.dir.display());
         self.epochs.copy_from(&original.epochs).map_err(|e| self.failed(e))?;
         if original.config.is_tiered {
-            self.config.is_tiered = true;
+            (self.config.is_tiered, self.epochs.noted_start) = (true, original.epochs.noted_start);
             self.save_tiered_mark();
         }
         self.producers = original.producers.clone();

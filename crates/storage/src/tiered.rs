@@ -23,8 +23,8 @@ use crate::{
     StorageError,
 };
 
-/// This file says that the log is tiered, even if a restore of the metadata has lost that setting. Apache Kafka ignores it. The copy of a
-/// move has its original's log start in it, as a decimal number.
+/// This file says that the log is tiered, even if a restore of the metadata has lost that setting. Apache Kafka ignores it. It is empty
+/// unless the log [has an unconfirmed history](Log::has_unconfirmed_history), and then has the log start as a decimal number.
 const TIERED_FILE: &str = "zwirn-tiered";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,24 @@ impl Log {
             && self.first_segment_base() == self.log_start
             && self.latest_epoch().is_some()
             && self.damage().is_none();
-        self.size == 0 && self.remote_head().is_empty() && !was_emptied
+        (self.size == 0 && self.remote_head().is_empty() && !was_emptied) || self.has_unconfirmed_history()
+    }
+
+    /// The log was the copy of a move and may lack any number of records, or it has neither epochs nor batches that show which
+    /// remote segments are its own. Its leader or remote storage has to tell.
+    pub fn has_unconfirmed_history(&self) -> bool {
+        self.epochs.noted_start.is_some()
+    }
+
+    pub fn confirm_history(&mut self) {
+        if self.epochs.noted_start.take().is_some() {
+            self.save_tiered_mark();
+        }
+    }
+
+    fn note_start(&mut self, start: Offset) {
+        self.epochs.noted_start = Some(start);
+        self.save_tiered_mark();
     }
 
     pub fn update_config(&mut self, config: LogConfig) {
@@ -107,6 +124,7 @@ impl Log {
             let _ = self.epochs.truncate_from_start(self.log_start);
         }
         if was_tiered != self.config.is_tiered {
+            self.epochs.noted_start = None;
             self.save_tiered_mark();
         }
         // Without this value the log start would count as a user's deletion, for which remote segments go too.
@@ -116,8 +134,10 @@ impl Log {
     }
 
     pub(crate) fn load_tiered_mark(&mut self, files: &[DirEntry]) {
-        if files.iter().any(|file| file.name == TIERED_FILE) {
+        if let Some(file) = files.iter().find(|file| file.name == TIERED_FILE) {
             self.config.is_tiered = true;
+            self.epochs.noted_start =
+                (file.len > 0).then(|| read_offset(&*self.disk, &self.dir.join(TIERED_FILE))).flatten();
         } else if self.config.is_tiered {
             self.save_tiered_mark();
         }
@@ -125,9 +145,10 @@ impl Log {
 
     pub(crate) fn save_tiered_mark(&self) {
         let path = self.dir.join(TIERED_FILE);
+        let note = self.epochs.noted_start.map(|start| format!("{start}\n"));
         // A disk that cannot take this change reports that with its next write.
         let _ = match self.config.is_tiered {
-            true => self.disk.replace_later(&path, Vec::new()),
+            true => self.disk.replace_later(&path, note.unwrap_or_default().into_bytes()),
             false => self.disk.remove_side_file_later(&path),
         };
     }
@@ -143,7 +164,7 @@ impl Log {
     }
 
     /// Recovery takes the offsets before the first segment for a hole. In a tiered log they are the remote head.
-    pub(crate) fn recover_remote_head(&mut self) {
+    pub fn recover_remote_head(&mut self) {
         if self.config.is_tiered && self.log_start < self.first_segment_base() {
             // A disk that cannot take this change reports that with its next write.
             let _ = self.start_at_first_segment();
@@ -156,7 +177,12 @@ impl Log {
         let start = self.log_start_offset();
         self.log_start = offset;
         match self.config.is_tiered {
-            true if start < offset => self.epochs.extend_to(start),
+            true if start < offset => {
+                if self.epochs.entries().is_empty() && !self.has_unconfirmed_history() {
+                    self.note_start(start);
+                }
+                self.epochs.extend_to(start)
+            }
             true => Ok(()),
             false => self.epochs.truncate_from_start(offset),
         }
@@ -333,6 +359,7 @@ impl Log {
         self.epochs.save_durably()?;
         self.reset_segments(state.end, now)?;
         self.remove_snapshots(state.end)?;
+        self.confirm_history();
         self.recover_producers(Offset::MAX, now)
     }
 
@@ -343,11 +370,16 @@ impl Log {
         self.recover_producers(Offset::MAX, now)
     }
 
-    /// Makes the copy of a move drop the segments that its original no longer has. It gets the remote head when it takes over.
+    /// Makes the copy of a move drop the segments that its original no longer has. It gets the remote head when it takes over, and
+    /// notes the log start in case the original is lost before that.
     pub fn follow_local_start(&mut self, original: &Log, now: Now) -> Result<(), StorageError> {
         let start = original.log_start.min(self.next_offset);
         if !self.config.is_tiered {
             return self.set_log_start(start, now);
+        }
+        if self.epochs.noted_start != Some(original.log_start_offset()) {
+            original.requested_start().into_iter().for_each(|offset| self.set_requested_start(offset));
+            self.note_start(original.log_start_offset());
         }
         // The producers are known only where a segment begins.
         let start = self.base_of_segment(start).max(original.log_start_offset().min(start));
@@ -357,27 +389,11 @@ impl Log {
         Ok(())
     }
 
-    /// Lets a move's copy remember the remote head, in case the original is lost before the swap.
-    pub fn note_remote_head_of(&mut self, original: &Log) {
-        if self.config.is_tiered {
-            original.requested_start().into_iter().for_each(|offset| self.set_requested_start(offset));
-            let text = format!("{}\n", original.log_start_offset());
-            // A disk that cannot take this change reports that with its next write.
-            let _ = self.disk.replace_later(&self.dir.join(TIERED_FILE), text.into_bytes());
-        }
-    }
-
     /// Gives a log that was the copy of an interrupted move the remote head that it has noted. The epochs follow from the remote segments.
     pub fn take_noted_remote_head(&mut self) -> Result<(), StorageError> {
-        let read = || read_offset(&*self.disk, &self.dir.join(TIERED_FILE));
-        let Some(start) = self.config.is_tiered.then(read).flatten() else { return Ok(()) };
-        if start < self.log_start && self.remote_head().is_empty() {
-            self.epochs.extend_to(start).map_err(|e| self.failed(e))?;
-            self.epochs.save_durably().map_err(|e| self.failed(e))?;
-        }
-        // The note would later bring expired records back.
-        self.save_tiered_mark();
-        Ok(())
+        let start = self.epochs.noted_start.map(|start| start.max(self.requested_start.unwrap_or_default()));
+        let start = start.filter(|start| *start < self.log_start && self.remote_head().is_empty());
+        start.map_or(Ok(()), |start| self.epochs.extend_to(start).map_err(|e| self.failed(e)))
     }
 
     /// Gives a move's empty copy the producers at its start. Its snapshots go to remote storage later, and have to list the transactions

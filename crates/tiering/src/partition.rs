@@ -11,7 +11,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use remote::{ErrorKind, RemoteSegment, StoreError};
-use storage::{ExportedSegment, LocalSegment, Log, SegmentExport};
+use storage::{ExportedSegment, LocalSegment, Log, RemoteState, SegmentExport};
 
 use crate::cleaned::{Series, SeriesPlan};
 use crate::coverage::{Coverage, Extent, epoch_at};
@@ -23,7 +23,8 @@ use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, Del
 use crate::retention::Retention;
 use crate::troubles::Troubles;
 use crate::{
-    Annotations, Catalog, Context, Duty, Job, JobResult, MetadataRecord, RemoteLog, Replica, Step, Task, Trouble,
+    Annotations, Catalog, Context, Duty, Job, JobResult, MetadataRecord, ReadError, RemoteLog, Replica, Step, Task,
+    Trouble,
 };
 
 /// The segments of one deletion.
@@ -56,6 +57,8 @@ enum Activity {
 pub struct TieredPartition {
     remote: RemoteLog,
     activity: Activity,
+    /// The deletion of the topic is being published, possibly beside a job.
+    is_recording_deletion: bool,
     troubles: Troubles,
     series: Series,
     head: HeadRepair,
@@ -118,7 +121,11 @@ impl TieredPartition {
 
     /// Whether a broker without a duty can forget the partition.
     pub fn is_finished(&self) -> bool {
-        matches!(self.activity, Activity::Idle) && self.failed_copies.is_empty() && self.written.is_empty()
+        self.is_idle() && self.failed_copies.is_empty() && self.written.is_empty()
+    }
+
+    fn is_idle(&self) -> bool {
+        matches!(self.activity, Activity::Idle) && !self.is_recording_deletion
     }
 
     pub fn summary(&mut self, replica: &Replica<'_>, wall_ms: i64) -> crate::Summary {
@@ -133,7 +140,7 @@ impl TieredPartition {
         {
             return Some(upload);
         }
-        if matches!(self.activity, Activity::Idle)
+        if self.is_idle()
             && let Some(step) = self.review_own_copies(duty)
         {
             return Some(step);
@@ -146,8 +153,11 @@ impl TieredPartition {
         if let Some(epoch) = replica.pending_epoch {
             return self.resume(replica.log, epoch, cx);
         }
+        if replica.log.has_unconfirmed_history() {
+            return (replica.is_leader || replica.has_heard_leader).then_some(Step::ConfirmHistory);
+        }
         if replica.is_leader
-            && matches!(self.activity, Activity::Idle)
+            && self.is_idle()
             && let Some(records) = self.remote.undo_late_purge(replica.log)
         {
             return self.publish(records);
@@ -163,7 +173,7 @@ impl TieredPartition {
         if let Some(step) = self.head.next_step(replica, self.remote.catalog(), &coverage, cx).or(expired) {
             return Some(step);
         }
-        if !matches!(self.activity, Activity::Idle) {
+        if !self.is_idle() {
             return None;
         }
         if self.series.is_outdated(replica.log, &local) {
@@ -211,18 +221,23 @@ impl TieredPartition {
 
     // DIFFERS: A Kafka leader that has lost its log begins again at offset 0, and deletes the remote segments. Here it continues behind them.
     fn resume(&mut self, log: &Log, epoch: LeaderEpoch, cx: &Context<'_>) -> Option<Step> {
-        if !matches!(self.activity, Activity::Idle) || self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
+        if !self.is_idle() || self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
             return None;
         }
+        // An empty log that does not know its history takes the epochs and the producers of a segment with the same end.
+        let least_end = log.end_offset() + i64::from(!log.has_unconfirmed_history() || log.size_bytes() > 0);
         let is_ahead = |segment: &Arc<RemoteSegment>| {
-            segment.end > log.end_offset() && epoch_at(&segment.epochs, segment.end - 1) >= log.latest_epoch()
+            segment.end >= least_end && epoch_at(&segment.epochs, segment.end - 1) >= log.latest_epoch()
         };
         let Some(segment) = self.remote.latest_segment(epoch).filter(is_ahead) else { return Some(Step::Lead(None)) };
         if !cx.may_maintain {
             return Some(Step::Wait(Task::Verify));
         }
         self.activity = Activity::Resuming(segment.clone());
-        Some(Step::Run(Job::Restore { segment, replaced: Some(Vec::new()) }))
+        Some(Step::Run(match log.size_bytes() {
+            0 => Job::Restore { segment, replaced: Some(Vec::new()) },
+            _ => self.remote.restore(log, segment),
+        }))
     }
 
     fn offload(
@@ -327,18 +342,21 @@ impl TieredPartition {
     }
 
     fn delete_all(&mut self, key: PartitionKey, duty: &Duty<'_>, cx: &mut Context<'_>) -> Option<Step> {
-        if !matches!(self.activity, Activity::Idle) {
+        let is_deleted = matches!(duty, Duty::TopicDeleted);
+        let topic = self.remote.catalog().topic().map(str::to_owned);
+        // Only this record outlasts a restart, so it does not wait for a job that hangs in the store.
+        if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.remote.catalog().is_partition_deleted())
+            && !matches!(self.activity, Activity::Publishing | Activity::Announcing { .. })
+            && !std::mem::replace(&mut self.is_recording_deletion, true)
+        {
+            return Some(Step::Publish(vec![MetadataRecord::PartitionDeleted { topic, key }]));
+        }
+        if !self.is_idle() {
             return None;
         }
-        let is_deleted = matches!(duty, Duty::TopicDeleted);
-        let is_purged = matches!(duty, Duty::Purge) && cx.may_delete;
-        if !is_deleted && !is_purged {
+        if !is_deleted && !(matches!(duty, Duty::Purge) && cx.may_delete) {
             self.troubles.clear(Task::Find);
             return self.delete(Vec::new(), duty, false, cx);
-        }
-        let topic = self.remote.catalog().topic().map(str::to_owned);
-        if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.remote.catalog().is_partition_deleted()) {
-            return self.publish(vec![MetadataRecord::PartitionDeleted { topic, key }]);
         }
         let search = self.find_segment(true, cx);
         if !self.is_store_confirmed() {
@@ -490,6 +508,7 @@ impl TieredPartition {
 
     pub fn on_published(&mut self) {
         match &mut self.activity {
+            _ if self.is_recording_deletion => self.is_recording_deletion = false,
             Activity::Announcing { is_published, .. } => *is_published = true,
             activity => *activity = Activity::Idle,
         }
@@ -497,7 +516,6 @@ impl TieredPartition {
 
     /// Takes the result of a [`Step::Run`], and returns the steps that follow from it.
     pub fn on_job_done(&mut self, result: JobResult, duty: &Duty<'_>, cx: &mut Context<'_>) -> Vec<Step> {
-        let has_waited = self.troubles.has_lasted(Task::Verify, cx.grace_ms, cx.now.mono_ms);
         match (std::mem::take(&mut self.activity), result) {
             (Activity::Exporting(segment), JobResult::Export { result, lacks_snapshot }) => {
                 return self.on_exported(segment, result, lacks_snapshot, duty, cx);
@@ -530,14 +548,8 @@ impl TieredPartition {
                 };
             }
             (Activity::Finding, JobResult::Status(result)) => self.on_search_ended(result, duty, cx),
-            (Activity::Resuming(_), JobResult::State(Err(failure))) if !(is_loss(&failure.error) && has_waited) => {
-                self.fail(Task::Verify, failure.error, cx)
-            }
             (Activity::Resuming(segment), JobResult::State(result)) => {
-                self.troubles.clear(Task::Verify);
-                let state = result.unwrap_or_else(|_| self.remote.listed_state(&segment));
-                let is_pending = matches!(duty, Duty::Replica(Replica { pending_epoch: Some(_), .. }));
-                return Vec::from_iter(is_pending.then_some(Step::Lead(Some(state))));
+                return Vec::from_iter(self.on_state_read(&segment, result, duty, cx));
             }
             (Activity::Deleting(segments), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Delete);
@@ -551,6 +563,33 @@ impl TieredPartition {
             _ => unreachable!("a job returns the result of its kind"),
         }
         Vec::new()
+    }
+
+    fn on_state_read(
+        &mut self,
+        segment: &RemoteSegment,
+        result: Result<RemoteState, ReadError>,
+        duty: &Duty<'_>,
+        cx: &mut Context<'_>,
+    ) -> Option<Step> {
+        let has_waited = self.troubles.has_lasted(Task::Verify, cx.grace_ms, cx.now.mono_ms);
+        let state = match result {
+            Ok(state) => Some(state),
+            Err(failure) if failure.lost == Some(segment.id) && has_waited => None,
+            Err(failure) => {
+                // The next attempt keeps the local records of a lost copy in the quarantine.
+                failure
+                    .lost
+                    .filter(|id| *id != segment.id)
+                    .into_iter()
+                    .for_each(|id| self.remote.set_suspect(id, true));
+                self.fail(Task::Verify, failure.error, cx);
+                return None;
+            }
+        };
+        self.troubles.clear(Task::Verify);
+        let Duty::Replica(Replica { pending_epoch: Some(_), log, .. }) = duty else { return None };
+        Some(Step::Lead(Some(state.unwrap_or_else(|| self.remote.listed_state(segment, log)))))
     }
 
     fn on_exported(

@@ -166,12 +166,12 @@ impl RemoteLog {
 
     /// The state behind a segment whose objects cannot be found. They may come back, so its offsets are not used again. Its producers
     /// are unknown.
-    pub(crate) fn listed_state(&self, segment: &RemoteSegment) -> RemoteState {
+    pub(crate) fn listed_state(&self, segment: &RemoteSegment, log: &Log) -> RemoteState {
         let earlier = segment.epochs.first().map(|first| epochs_below(&self.catalog, segment.start, first.epoch));
         let mut epochs = [earlier.unwrap_or_default(), segment.epochs.clone()].concat();
         epochs.dedup_by_key(|entry| entry.epoch);
         let snapshot = ProducerStates::default().snapshot(Path::new("")).1;
-        RemoteState { end: segment.end, epochs, snapshot, covers_log: true, leader_start: None }
+        RemoteState { end: segment.end, epochs, snapshot, covers_log: log.size_bytes() == 0, leader_start: None }
     }
 
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {

@@ -81,6 +81,8 @@ pub enum Step {
         epochs: Vec<EpochEntry>,
         end: Offset,
     },
+    /// See [`Log::confirm_history`].
+    ConfirmHistory,
     /// See [`Log::reclaim_remote_head`].
     Reclaim(Offset),
     Offload(Offset),

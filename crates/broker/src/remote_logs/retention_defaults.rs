@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use metadata::ConfigResource;
-use metadata::config::{DynamicConfigs, TopicConfig};
+use metadata::config::{DynamicConfigs, TopicConfig, topic_key_default, topic_key_synonyms};
 use protocol::NodeId;
 use protocol::codec::decode_all;
 use protocol::enums::config_resource_type::BROKER;
@@ -16,10 +16,7 @@ use super::{Outcome, Request, Response};
 use crate::links::Outgoing;
 use crate::world::World;
 
-/// Each key has the milliseconds of its unit. The first one that is set counts.
-const TIME_KEYS: [(&str, i64); 3] =
-    [("log.retention.ms", 1), ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)];
-const SIZE_KEY: &str = "log.retention.bytes";
+const TOPIC_KEYS: [&str; 2] = ["retention.ms", "retention.bytes"];
 /// Any other limits are at least as long.
 const SHORTEST: Limits = Limits { ms: Some(0), bytes: Some(0) };
 
@@ -99,10 +96,10 @@ impl RetentionDefaults {
     pub fn limits(&self, topic: &str, config: &TopicConfig, world: &World<'_>) -> Limits {
         let own = Limits::of(config.retention_ms, config.retention_bytes);
         let (longest, resource) = (own.or_longer(self.longest), ConfigResource::topic(topic));
-        let is_set = |key| world.image.config(&resource, key).is_some();
+        let [has_ms, has_bytes] = TOPIC_KEYS.map(|key| world.image.config(&resource, key).is_some());
         Limits {
-            ms: if is_set("retention.ms") { own.ms } else { longest.ms },
-            bytes: if is_set("retention.bytes") { own.bytes } else { longest.bytes },
+            ms: if has_ms { own.ms } else { longest.ms },
+            bytes: if has_bytes { own.bytes } else { longest.bytes },
         }
     }
 }
@@ -110,16 +107,18 @@ impl RetentionDefaults {
 /// The cluster's metadata override a broker's file, even while that broker is down.
 fn with_dynamic_values(limits: Limits, broker: NodeId, world: &World<'_>) -> Limits {
     let dynamic = DynamicConfigs::of(world.image, broker);
-    let number =
-        |key| [dynamic.broker, dynamic.cluster].into_iter().find_map(|layer| layer?.get(key)?.trim().parse().ok());
-    Limits {
-        ms: number(TIME_KEYS[0].0).map_or(limits.ms, |ms| Limits::of(ms, -1).ms),
-        bytes: number(SIZE_KEY).map_or(limits.bytes, |bytes| Limits::of(-1, bytes).bytes),
-    }
+    let [ms, bytes] = defaults(|key| dynamic.get(key));
+    let set = Limits::of(ms.unwrap_or(-1), bytes.unwrap_or(-1));
+    Limits { ms: ms.map_or(limits.ms, |_| set.ms), bytes: bytes.map_or(limits.bytes, |_| set.bytes) }
+}
+
+/// The defaults of the [`TOPIC_KEYS`] among a broker's settings.
+fn defaults<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> [Option<i64>; 2] {
+    TOPIC_KEYS.map(|key| topic_key_default(key, |name| setting(name)?.trim().parse().ok()))
 }
 
 fn request(broker: NodeId) -> Outgoing {
-    let keys = TIME_KEYS.iter().map(|(key, _)| *key).chain([SIZE_KEY]).map(Into::into);
+    let keys = TOPIC_KEYS.into_iter().flat_map(topic_key_synonyms).map(Into::into);
     let resource = DescribeConfigsResource {
         resource_type: BROKER,
         resource_name: broker.to_string().into(),
@@ -133,7 +132,6 @@ fn described_limits(response: Response<'_>) -> Option<Limits> {
     let (version, body) = response?;
     let response = decode_all::<DescribeConfigsResponse<'_>>(body, version).ok()?;
     let configs = &response.results.first().filter(|result| result.error_code == 0)?.configs;
-    let number = |key: &str| configs.iter().find(|of| of.name == key)?.value.as_ref()?.trim().parse::<i64>().ok();
-    let ms = TIME_KEYS.into_iter().find_map(|(key, unit_ms)| Some(number(key)?.saturating_mul(unit_ms)))?;
-    Some(Limits::of(ms, number(SIZE_KEY)?))
+    let [ms, bytes] = defaults(|key| configs.iter().find(|of| of.name == key)?.value.as_deref());
+    Some(Limits::of(ms?, bytes?))
 }

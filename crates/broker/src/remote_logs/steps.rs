@@ -361,6 +361,10 @@ impl Steps {
                 tracing::warn!(dir = %log.dir().display(), end = end.0, "the log takes its lost or damaged leader epochs from the remote segments");
                 log.adopt_remote_epochs(&epochs, end)
             }),
+            Step::ConfirmHistory => change(&|log| {
+                log.confirm_history();
+                Ok(())
+            }),
             Step::Reclaim(from) => change(&|log| {
                 log.reclaim_remote_head(from);
                 Ok(())
@@ -388,7 +392,7 @@ impl Steps {
                         topic = partition.topic,
                         partition = key.partition,
                         offset = state.end.0,
-                        "the new leader has no log, and continues behind remote storage"
+                        "the new leader has lost its log or a part of it, and continues behind remote storage"
                     );
                 }
                 parts.replicas.begin_leading(key, remote, world);

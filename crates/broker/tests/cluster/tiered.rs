@@ -268,14 +268,18 @@ fn retention_and_delete_records_remove_remote_segments_and_the_start_stays() {
 
 #[test]
 fn a_deleted_topic_leaves_no_object_although_all_brokers_restart_while_the_store_is_down() {
-    for is_down in [false, true] {
-        let (mut cluster, _) = tiered(1, &[]);
+    for (is_down, is_hung) in [(false, false), (true, false), (false, true)] {
+        let (mut cluster, topic) = tiered(1, &[]);
         cluster.store.set_fault(if is_down { FaultMode::Unavailable } else { FaultMode::None });
+        cluster.is_store_hung = is_hung;
+        cluster.write_numbers(topic, 14..18);
+        cluster.run(2_000);
         cluster.delete_topic(1, "t");
         cluster.run(2_000);
-        assert_eq!(cluster.store.keys().is_empty(), !is_down);
+        assert_eq!(cluster.store.keys().is_empty(), !is_down && !is_hung);
         cluster.restart_changed(&[1, 2, 3], |_, _| {});
         cluster.store.set_fault(FaultMode::None);
+        cluster.release_disks();
         cluster.run_until("the store is empty", |cluster| cluster.store.keys().is_empty());
     }
 }
@@ -411,19 +415,32 @@ fn a_move_to_another_directory_keeps_the_remote_head() {
     }
 }
 
-/// The copy of a move has no epochs below its segments, and the original's log start in `zwirn-tiered`.
+/// The copy of a move has no epochs below its segments, and the original's log start in `zwirn-tiered`. It may end anywhere.
 #[test]
-fn a_copy_that_an_operator_has_renamed_takes_its_noted_remote_head_once() {
-    let (mut cluster, topic) = tiered(1, &[]);
-    let (leader, note) = (cluster.leader(topic), Path::new("/data/t-0/zwirn-tiered"));
-    cluster.restart_changed(&[leader], |_, disk| {
-        disk.put("/data/t-0/leader-epoch-checkpoint", b"0\n1\n0 12\n");
-        disk.put("/data/log-start-offset-checkpoint", b"0\n0\n");
-        disk.put(note, b"4\n");
-    });
-    cluster.run(10_000);
-    assert_eq!(cluster.consume(topic, 0), numbers(4..14));
-    assert_eq!(cluster.members[&leader].disk.read(note).expect("it exists"), b"");
+fn a_copy_that_an_operator_has_renamed_keeps_all_remote_records() {
+    for (copied_end, end) in [(30, 30), (20, 28)] {
+        let (mut cluster, topic) = tiered(1, &[]);
+        let (leader, note) = (cluster.leader(topic), Path::new("/data/t-0/zwirn-tiered"));
+        cluster.set("local.retention.bytes", "100000");
+        cluster.write_numbers(topic, 14..30);
+        cluster.run(6_000);
+        cluster.restart_changed(&[leader], |_, disk| {
+            let base = |path: &PathBuf| path.file_stem()?.to_str()?.parse::<i64>().ok();
+            let files = disk.paths().into_iter().filter(|path| path.starts_with("/data/t-0"));
+            files
+                .filter(|path| base(path) >= Some(copied_end))
+                .for_each(|path| disk.remove_file(&path).expect("it exists"));
+            disk.put("/data/t-0/leader-epoch-checkpoint", b"0\n1\n0 12\n");
+            for checkpoint in ["log-start-offset", "recovery-point-offset", "replication-offset"] {
+                disk.put(format!("/data/{checkpoint}-checkpoint"), b"0\n0\n");
+            }
+            disk.put(note, b"4\n");
+        });
+        cluster.run(30_000);
+        cluster.write_numbers(topic, end..end + 1);
+        assert_eq!(cluster.consume(topic, 0), numbers(4..end + 1));
+        assert_eq!(cluster.members[&leader].disk.read(note).expect("it exists"), b"");
+    }
 }
 
 #[test]

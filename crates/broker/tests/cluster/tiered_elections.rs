@@ -274,3 +274,23 @@ fn lost_epochs_come_from_the_copies_of_the_own_history() {
         assert_eq!(cluster.consume(topic, 0), expected, "{lost_segment:?}");
     }
 }
+
+/// The abandoned copies have epoch 0, which also stands in for lost epochs.
+#[test]
+fn an_empty_log_without_epochs_leads_with_the_latest_history() {
+    let (mut cluster, topic, [old, new]) =
+        after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
+    cluster.start(old);
+    cluster.run_until_ready();
+    (0..12).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"));
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 26);
+    cluster.kill(old);
+    cluster.run(12_000);
+    cluster.restart_changed(&[new], |_, disk| disk.put("/data/t-0/leader-epoch-checkpoint", b""));
+    cluster.start(old);
+    for leader in [new, old] {
+        cluster.make_leader(topic, leader);
+        assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat());
+    }
+}

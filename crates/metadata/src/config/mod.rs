@@ -54,7 +54,7 @@ pub use remote_backend::{AzureSettings, Backend, GcsSettings, S3Settings};
 pub use resolver::DynamicConfigs;
 pub(crate) use resolver::Resolver;
 pub use sasl::{Sasl, SaslListener};
-pub use synonyms::{broker_key_synonyms, topic_key_synonyms};
+pub use synonyms::{broker_key_synonyms, topic_key_default, topic_key_synonyms};
 pub use text::decode_text;
 pub use tls::{Tls, TlsListener};
 pub use topic::{CleanupPolicy, CompressionType, TimestampType};

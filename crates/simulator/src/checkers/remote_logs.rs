@@ -127,7 +127,8 @@ impl RemoteLogs {
         let history = self.history(&of.topic, of.topic_id, of.partition);
         let committed_end = if of.isr.contains(&id) { of.high_watermark } else { 0 };
         let segments = disk.files_with(&dir, ".log");
-        let written = segments.iter().map(|bytes| bytes.len() as u64).sum();
+        // A slow disk still has segments that the log has deleted.
+        let written = segments.iter().rev().take(of.segments).map(|bytes| bytes.len() as u64).sum();
         history.unwritten_bytes = history.unwritten_bytes.max(of.size_bytes.saturating_sub(written));
         for bytes in segments {
             for batch in Batches::new(&bytes).map_while(Result::ok) {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::FlushWork;
-use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode};
+use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode, write_through_tmp};
 use crate::disposal::Permit;
 use lane::Change;
 pub(crate) use lane::Lane;
@@ -128,6 +128,12 @@ impl Disk for Backlog {
         let names = |change: &Change| matches!(change, Change::Rename { to, .. } if path.starts_with(to));
         self.lane(path).settle_all(&|change| change.is_within(path) || names(change))?;
         self.disk.sync_dir(path)
+    }
+
+    fn write_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        // A pending replacement uses the same temporary file.
+        self.lane(path).settle(path)?;
+        write_through_tmp(self, path, bytes)
     }
 
     fn set_read_only(&self, path: &Path) -> io::Result<()> {
@@ -271,6 +277,9 @@ mod tests {
         file(&*backlog, "/d/t-0/a", b"new");
         assert_eq!(inner.read(Path::new("/d/t-0/a")).expect("it exists"), b"new");
         assert_eq!(inner.read(Path::new("/d/t-0-delete/a")).expect("it exists"), b"old");
+        backlog.replace_later(Path::new("/d/t-0/a"), b"queued".to_vec()).expect("queued");
+        file(&*backlog, "/d/t-0/a", b"newest");
+        assert_eq!(inner.read(Path::new("/d/t-0/a")).expect("it exists"), b"newest");
         assert!(inner.exists(Path::new("/d/u-0/a")), "the unrelated change is still pending");
         backlog.finish().expect("a healthy disk");
         assert!(!inner.exists(Path::new("/d/u-0/a")));

@@ -12,7 +12,7 @@ use crate::progress::size;
 
 const DIFFERENT: u8 = 1;
 pub const UNKNOWN: u8 = 2;
-const REMOTE_REMEDY: &str = "`zwirn why` has the store's error, and `zwirn storage remote verify -c server.properties` names the missing and damaged objects.";
+const REMOTE_REMEDY: &str = "`zwirn why` names the cause, and `zwirn storage remote verify -c server.properties` names the missing and damaged objects.";
 
 /// The number of partitions with each result.
 #[derive(Default)]

@@ -28,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A response can be empty because compaction has overtaken the read. This many in a row mean that the log has a gap.
 const EMPTY_RESPONSES_MAX: u32 = 5;
 const NOT_SERVED: &str = "the broker does not serve the replica";
-const STORE_FAILS: &str = "the broker cannot read them from the store";
+const STORE_FAILS: &str = "the broker cannot read them from remote storage";
 
 type PartitionRef<'a> = (&'a TopicPartition, Uuid);
 

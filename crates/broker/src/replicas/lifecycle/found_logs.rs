@@ -209,8 +209,11 @@ impl UnclaimedLogs {
                 log = Some(found);
             }
         }
-        // An operator can rename such a copy too.
-        log.iter_mut().try_for_each(|found| found.log.take_noted_remote_head())?;
+        if let Some(found) = &mut log {
+            // An operator can rename such a copy too.
+            found.log.take_noted_remote_head()?;
+            found.log.recover_remote_head();
+        }
         for copy in &mut copies {
             copy.log.update_config(settings::log_config(
                 &settings::topic_config(world.image, world.config, topic),

@@ -244,7 +244,6 @@ impl FutureReplicas {
         let begun = Log::create(cx.dirs.disk().clone(), &path, Some(key.topic_id), config, world.now);
         let begun = begun.and_then(|mut log| {
             log.inherit_compaction(original);
-            log.note_remote_head_of(original);
             replica.partition.align_copy(&mut log, world.now).map(|_| log)
         });
         match begun {
@@ -595,7 +594,6 @@ pub(in crate::replicas) fn settle_move(
     let Some(future) = &mut replica.future else { return false };
     let has_directories = world.image.metadata_version().has_directories();
     if !future.is_announced && has_directories {
-        future.log.note_remote_head_of(replica.partition.log());
         future.is_announced = true;
         cx.assignments.want(key, cx.dirs[future.dir].id);
     }
