@@ -101,8 +101,8 @@ fn durability(root: &Path) -> Result<(), String> {
     simulate(root, &["--tiered-damage", "150"])?;
     // A replica without its snapshots copies the marker of an aborted transaction.
     simulate(root, &["--tiered-damage", "638", "--case", "tiered 638:"])?;
-    // A stale follower waits for its own repair, and a replica loses its epochs during one.
-    for seed in ["211", "287"] {
+    // A stale follower waits for its own repair, a replica loses its epochs during one, and an epoch's start moves into the remote head.
+    for seed in ["211", "287", "250"] {
         simulate(root, &["--tiered-damage", seed, "--case", &format!("tiered {seed}:")])?;
     }
     simulate(root, &["--histories", "500"])

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset};
 use remote::RemoteSegment;
-use storage::{EpochEntry, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
+use storage::{EpochEntry, LeaderStart, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
 use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at};
 use crate::lost_epochs::epochs_below;
@@ -172,6 +172,14 @@ impl RemoteLog {
         epochs.dedup_by_key(|entry| entry.epoch);
         let snapshot = ProducerStates::default().snapshot(Path::new("")).1;
         RemoteState { end: segment.end, epochs, snapshot, covers_log: log.size_bytes() == 0, leader_start: None }
+    }
+
+    /// The part of a leader's log start that users or recorded deletions explain, if it passes local records. A follower takes it before it
+    /// continues behind remote storage, because those records have no copy and would send its whole log to the quarantine.
+    pub fn deleted_start(&self, log: &Log, leader: LeaderStart) -> Option<LeaderStart> {
+        let deleted_end = self.catalog.deleted_end(log.epochs().entries(), log.end_offset());
+        let offset = leader.offset.min(leader.requested.max(deleted_end)).min(log.end_offset());
+        (offset > log.local_start()).then_some(LeaderStart { offset, ..leader })
     }
 
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {

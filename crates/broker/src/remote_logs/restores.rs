@@ -187,7 +187,7 @@ impl Restores {
     pub fn poll(
         &mut self,
         partitions: &mut Partitions,
-        replicas: &Replicas,
+        replicas: &mut Replicas,
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
@@ -195,7 +195,16 @@ impl Restores {
         let mut free = (world.config.remote_log_manager_follower_thread_pool_size as usize).saturating_sub(reading);
         self.0.retain(|key, restore| {
             let (Stage::Ready(segment), 1..) = (&restore.stage, free) else { return true };
-            let Some((entry, partition)) = partitions.get_mut(key).zip(replicas.get(*key)) else { return false };
+            let Some(entry) = partitions.get_mut(key).filter(|_| restore.is_current(*key, replicas)) else {
+                return false;
+            };
+            let known = replicas.get(*key).zip(restore.leader_start);
+            let deleted =
+                known.and_then(|(partition, start)| entry.state.remote().deleted_start(partition.log(), start));
+            if let Some(start) = deleted {
+                replicas.change_log(*key, &|log| log.follow_start(start, world.now), world);
+            }
+            let Some(partition) = replicas.get(*key) else { return false };
             let waited_ms = entry.restore_failure.as_ref().map_or(0, |failure| world.now.mono_ms - failure.since_ms);
             if entry.state.delays_restore(partition.log(), waited_ms, grace_ms(world.config)) {
                 fail(*key, entry, "it first replaces a missing or damaged copy of its own records".to_owned(), world);

@@ -88,10 +88,10 @@ fn the_store_restores_a_segment_whose_leader_epoch_is_lost_too() {
     assert_eq!(cluster.consume(topic, 0), numbers(0..42));
 }
 
-/// The second follower is so far behind that it drops its log.
+/// The second follower is so far behind that it drops its log. The log start has passed some records of the others.
 #[test]
 fn a_follower_replaces_a_copy_that_is_damaged_after_the_leader_has_offloaded() {
-    for (end, damaged) in [(30, 16), (38, 28)] {
+    for (end, damaged, start) in [(30, 16, 0), (38, 28, 0), (38, 24, 17), (38, 24, 20)] {
         let (mut cluster, topic) = with_local_copies(2);
         let follower = cluster.partition(topic, 0).replicas[1];
         cluster.kill(follower);
@@ -99,10 +99,19 @@ fn a_follower_replaces_a_copy_that_is_damaged_after_the_leader_has_offloaded() {
         cluster.write_numbers(topic, 30..end);
         cluster.set("local.retention.bytes", "1");
         cluster.await_local_start(topic, end - 2);
+        match start {
+            17 => _ = cluster.delete_records(cluster.leader(topic), "t", start),
+            20 => cluster.set("retention.bytes", "1200"),
+            _ => {}
+        }
+        cluster.run(3_000);
         cluster.store.flip_bits(&cluster.remote_log(damaged), 68, 1);
         cluster.start(follower);
         cluster.await_local_start(topic, end - 2);
-        assert_eq!(cluster.consume(topic, 0), numbers(0..end));
+        // The leader reads of the new copy at its next task interval.
+        cluster.run(1_000);
+        assert_eq!(cluster.consume(topic, 0), numbers(start..end));
+        assert_eq!(cluster.members[&follower].disk.files_with(Path::new("/data"), ".records").len(), 0, "{start}");
     }
 }
 

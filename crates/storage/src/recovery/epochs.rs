@@ -154,7 +154,11 @@ impl Log {
             let is_wrong = self
                 .epoch_of(start_offset)?
                 .is_some_and(|first| first < epoch || (first > epoch && Some(epoch) != self.latest_epoch()));
-            if starts_late || is_wrong || epoch > last.partition_leader_epoch {
+            // The start of an epoch in a remote head has no batch here.
+            let first_base = self.first_segment_base();
+            let starts_early = (self.config.is_tiered && number >= confirmed && start_offset < first_base)
+                && self.batch_from(first_base)?.is_some_and(|first| first.partition_leader_epoch < epoch);
+            if starts_late || starts_early || is_wrong || epoch > last.partition_leader_epoch {
                 tracing::warn!(dir = %self.dir.display(), "leader-epoch-checkpoint contradicts the batches and is rebuilt");
                 self.epochs.forget_from(Offset::MIN);
                 break;

@@ -99,6 +99,20 @@ pub fn remove_side_files(rig: &Rig, id: i32, rng: &mut fastrand::Rng) -> &'stati
     suffix
 }
 
+/// Flips a bit in a digit of an epoch's start in a stopped broker's file. Nothing can correct the first entry, which is the log start, or
+/// an epoch that begins with a remote segment.
+pub fn misspell_epoch_start(rig: &Rig, id: i32, rng: &mut fastrand::Rng) -> Option<()> {
+    let (disk, path) = (rig.disk(id), rig.partition_dir(id, TOPIC)?.join("leader-epoch-checkpoint"));
+    let text = String::from_utf8(disk.read(&path).ok()?).ok()?;
+    let line = rng.choice(Vec::from_iter(text.lines().skip(3)))?;
+    let start = line.split_once(' ')?.1;
+    let is_boundary = catalog(rig).segments(SegmentState::CopyFinished).any(|of| of.start.to_string() == start);
+    let at = text.find(&format!("\n{line}\n")).filter(|_| !is_boundary)? + line.len() - rng.usize(..start.len());
+    tracing::info!(id, line, "an epoch's start is damaged");
+    disk.flip_bits(&path, at, 1 << rng.u8(..4));
+    Some(())
+}
+
 /// The store is empty and read-only for a while, like the directory below a lost mount.
 pub fn unmount_store(rig: &mut Rig, ms: i64) {
     let store = rig.cluster.store.clone();

@@ -46,6 +46,8 @@ struct History {
     replicas: Vec<i32>,
     /// Odd seeds also disable tiering, and lose side files along with segments.
     is_odd: bool,
+    /// One seed in eight changes digits in the epoch files.
+    has_wrong_epochs: bool,
 }
 
 pub fn run(seed: u64) -> Result<(), String> {
@@ -54,7 +56,8 @@ pub fn run(seed: u64) -> Result<(), String> {
     rig.create(TOPIC, &replicas, &CONFIGS);
     // A transaction that has lost its marker has no defined outcome.
     let (writer, copies) = (Writer::new(!allows_losses), Copies::new(allows_losses));
-    let mut history = History { rig, rng, writer, copies, replicas, is_odd: seed % 2 == 1 };
+    let mut history =
+        History { rig, rng, writer, copies, replicas, is_odd: seed % 2 == 1, has_wrong_epochs: seed % 8 == 2 };
     for step in 0..STEPS {
         history.step(step).map_err(|problem| format!("in step {step}, {problem}"))?;
     }
@@ -64,7 +67,7 @@ pub fn run(seed: u64) -> Result<(), String> {
 
 impl History {
     fn step(&mut self, step: usize) -> Result<(), String> {
-        let History { rig, rng, writer, copies, replicas, is_odd } = self;
+        let History { rig, rng, writer, copies, replicas, is_odd, has_wrong_epochs } = self;
         let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..33 + u32::from(*is_odd)));
         tracing::info!(step, action, id, "next step");
         match action {
@@ -96,6 +99,11 @@ impl History {
                 rig.reassign(replicas);
             }
             17..=20 => rig.run(rng.i64(0..12_000)),
+            21 | 22 if *has_wrong_epochs => {
+                rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0);
+                copies::misspell_epoch_start(rig, id, rng);
+                rig.start(id);
+            }
             21 | 22 => {
                 rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0);
                 if copies::remove_side_files(rig, id, rng) == ".snapshot" {
