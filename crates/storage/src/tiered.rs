@@ -313,7 +313,9 @@ impl Log {
 
     /// Empties the log, and continues at the end of a remote segment.
     pub(crate) fn continue_behind(&mut self, state: &RemoteState, now: Now) -> Result<(), StorageError> {
-        let own_start = self.log_start_offset().max(self.requested_start.unwrap_or_default());
+        // Without epochs, only the name of a segment shows the start, and that may be the end of a remote head.
+        let known_start = self.latest_epoch().map_or(Offset::ZERO, |_| self.log_start_offset());
+        let own_start = known_start.max(self.requested_start.unwrap_or_default());
         let mut start = state.leader_start.map_or(own_start, |start| start.offset).min(state.end);
         let mut epochs = state.epochs.clone();
         if let Some(kept) = self.epochs_of_kept_head(state, own_start) {

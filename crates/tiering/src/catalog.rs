@@ -168,6 +168,11 @@ impl Catalog {
         self.deleted_spans.get(&epoch).is_some_and(|span| span.start < offset)
     }
 
+    /// The latest epoch up to this one that has had a deleted segment, and the end of its deleted records.
+    pub(crate) fn last_deleted(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        self.deleted_spans.range(..=epoch).next_back().map(|(epoch, span)| (*epoch, span.end))
+    }
+
     /// The offset up to which some leader has deleted remote records of the log with these epochs. Its log start was at least that.
     pub(crate) fn deleted_end(&self, epochs: &[EpochEntry], log_end: Offset) -> Offset {
         let ends = epoch_spans(epochs, log_end).filter_map(|(epoch, offsets)| {

@@ -225,7 +225,8 @@ impl TieredPartition {
             return None;
         }
         // An empty log that does not know its history takes the epochs and the producers of a segment with the same end.
-        let least_end = log.end_offset() + i64::from(!log.has_unconfirmed_history() || log.size_bytes() > 0);
+        let lacks_history = log.size_bytes() == 0 && (log.has_unconfirmed_history() || log.latest_epoch().is_none());
+        let least_end = log.end_offset() + i64::from(!lacks_history);
         let is_ahead = |segment: &Arc<RemoteSegment>| {
             segment.end >= least_end && epoch_at(&segment.epochs, segment.end - 1) >= log.latest_epoch()
         };
@@ -577,12 +578,8 @@ impl TieredPartition {
             Ok(state) => Some(state),
             Err(failure) if failure.lost == Some(segment.id) && has_waited => None,
             Err(failure) => {
-                // The next attempt keeps the local records of a lost copy in the quarantine.
-                failure
-                    .lost
-                    .filter(|id| *id != segment.id)
-                    .into_iter()
-                    .for_each(|id| self.remote.set_suspect(id, true));
+                // The next attempt tries another copy, or keeps the local records of the lost one in the quarantine.
+                self.remote.on_read_failed(&failure);
                 self.fail(Task::Verify, failure.error, cx);
                 return None;
             }

@@ -1,5 +1,6 @@
 //! A partition's remote segments, matched against its local log. This prepares the jobs of readers and of followers.
 
+use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use protocol::{LeaderEpoch, Offset};
 use remote::RemoteSegment;
 use storage::{EpochEntry, LeaderStart, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
+use crate::catalog::Entry;
 use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at};
 use crate::lost_epochs::epochs_below;
 use crate::read::{RecordRead, TimeSearch};
@@ -153,24 +155,28 @@ impl RemoteLog {
     pub fn restore_points(&self, local_start: Offset) -> Vec<Arc<RemoteSegment>> {
         let mut points: Vec<_> =
             self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
-        points
-            .sort_by_key(|of| std::cmp::Reverse((self.suspects.get(&of.id), of.end, std::cmp::Reverse(of.copied_ms))));
+        points.sort_by_key(|of| Reverse((self.suspects.get(&of.id), of.end, Reverse(of.copied_ms))));
         points
     }
 
-    /// The last segment of the latest history up to this leader epoch.
+    /// The best copy of the last segment of the latest history up to this leader epoch. There is none once that segment is deleted.
     pub(crate) fn latest_segment(&self, epoch: LeaderEpoch) -> Option<Arc<RemoteSegment>> {
-        let rank = |segment: &&Arc<RemoteSegment>| (epoch_at(&segment.epochs, segment.end - 1), segment.end);
-        self.catalog.segments(CopyFinished).filter(|segment| rank(segment).0 <= Some(epoch)).max_by_key(rank).cloned()
+        let place = |of: &Entry| (epoch_at(&of.segment.epochs, of.segment.end - 1), of.segment.end);
+        let rank = |of: &&Entry| (place(of), Reverse(self.suspects.get(&of.segment.id)), of.provenance.rank);
+        let latest = self.catalog.entries(CopyFinished).filter(|of| place(of).0 <= Some(epoch)).max_by_key(rank)?;
+        let is_passed = self.catalog.last_deleted(epoch).is_some_and(|(epoch, end)| (Some(epoch), end) > place(latest));
+        (!is_passed).then(|| latest.segment.clone())
     }
 
     /// The state behind a segment whose objects cannot be found. They may come back, so its offsets are not used again. Its producers
-    /// are unknown.
+    /// are unknown, unless the log has the same end.
     pub(crate) fn listed_state(&self, segment: &RemoteSegment, log: &Log) -> RemoteState {
         let earlier = segment.epochs.first().map(|first| epochs_below(&self.catalog, segment.start, first.epoch));
         let mut epochs = [earlier.unwrap_or_default(), segment.epochs.clone()].concat();
         epochs.dedup_by_key(|entry| entry.epoch);
-        let snapshot = ProducerStates::default().snapshot(Path::new("")).1;
+        let unknown = ProducerStates::default();
+        let producers = if log.end_offset() == segment.end { log.producers() } else { &unknown };
+        let snapshot = producers.snapshot(Path::new("")).1;
         RemoteState { end: segment.end, epochs, snapshot, covers_log: log.size_bytes() == 0, leader_start: None }
     }
 

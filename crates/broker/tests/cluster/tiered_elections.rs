@@ -294,3 +294,61 @@ fn an_empty_log_without_epochs_leads_with_the_latest_history() {
         assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat());
     }
 }
+
+#[test]
+fn an_empty_log_keeps_its_remote_head_whichever_side_files_it_loses() {
+    for is_kept in [|name: &str| !name.ends_with("checkpoint"), |name: &str| name.ends_with(".log")] {
+        let (mut cluster, topic) = tiered(2, &[]);
+        let replicas = cluster.partition(topic, 0).replicas;
+        cluster.set("local.retention.ms", "1");
+        cluster.await_local_start(topic, 14);
+        cluster.restart_changed(&replicas, |_, disk| {
+            let is_side_file = |path: &&std::path::PathBuf| {
+                (path.starts_with("/data/t-0") && !path.ends_with("partition.metadata"))
+                    || path.ends_with("log-start-offset-checkpoint")
+            };
+            let paths = disk.paths();
+            let lost = paths.iter().filter(is_side_file).filter(|path| !is_kept(&path.to_string_lossy()));
+            lost.for_each(|path| disk.remove_file(path).expect("it exists"));
+        });
+        cluster.run(30_000);
+        for leader in replicas {
+            cluster.make_leader(topic, leader);
+            assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+        }
+    }
+}
+
+/// The ids of the segments are random, so the test replaces the copy several times.
+#[test]
+fn a_leader_without_a_log_continues_behind_the_replacement_of_a_lost_copy() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    for end in (16..40).step_by(4) {
+        cluster.set("local.retention.bytes", "100000");
+        cluster.write_numbers(topic, (end - 4).max(14)..end + 1);
+        cluster.run(2_000);
+        cluster.store.remove(&cluster.remote_log(end - 4).replace(".log", ".rsm-manifest"));
+        cluster.set("local.retention.bytes", "1");
+        cluster.await_local_start(topic, end);
+        cluster.remove_replica_files(cluster.leader(topic));
+        cluster.run_until_ready();
+        cluster.run(2_000);
+        assert_eq!(cluster.offset(topic, -1), Ok(end));
+    }
+}
+
+#[test]
+fn an_emptied_topic_whose_log_is_lost_continues_no_abandoned_history() {
+    let (mut cluster, topic, [old, new]) =
+        after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
+    cluster.reassign_tiered(new, vec![new]);
+    cluster.start(old);
+    cluster.run_until_ready();
+    cluster.write_numbers(topic, 14..26);
+    cluster.run(3_000);
+    assert_eq!(cluster.delete_records(new, "t", 26), (ErrorCode::None, 26));
+    cluster.run(3_000);
+    cluster.remove_replica_files(new);
+    cluster.run(30_000);
+    assert_eq!(cluster.consume(topic, 0), [""; 0]);
+}

@@ -87,8 +87,11 @@ impl Log {
                 self.keep_unconfirmed_start(checkpoint)?;
             }
             // All records of an idle tiered log can be in remote storage.
-            (_, None) if self.config.may_be_tiered && checkpoint.is_known() => {
-                self.keep_unconfirmed_start(checkpoint)?
+            (_, None) if self.config.may_be_tiered && (checkpoint.is_known() || self.config.is_tiered) => {
+                let start = checkpoint.max(self.requested_start.unwrap_or_default());
+                if start < first {
+                    self.keep_unconfirmed_start(start)?;
+                }
             }
             _ => {}
         }
