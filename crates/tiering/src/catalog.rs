@@ -9,7 +9,7 @@ use protocol::{LeaderEpoch, NodeId, Offset};
 use remote::RemoteSegment;
 use storage::EpochEntry;
 
-use crate::coverage::epoch_spans;
+use crate::coverage::{end_of, epoch_spans};
 use crate::record::{Annotations, MetadataRecord, SegmentState};
 
 /// How a copy was made. It decides between copies of the same offsets.
@@ -44,6 +44,8 @@ pub struct Catalog {
     places: BTreeMap<Uuid, (SegmentState, Offset)>,
     /// For each epoch, the span of its records in finished segments that the log start has passed.
     deleted_spans: BTreeMap<LeaderEpoch, Range<Offset>>,
+    /// The greatest [`end_of`] a deleted segment that its leader's log start had passed.
+    passed_end: (Option<LeaderEpoch>, Offset),
     /// The finish order and the rank of each broker's last copy.
     last_copies: BTreeMap<NodeId, (u64, u64)>,
     records: u64,
@@ -86,6 +88,9 @@ impl Catalog {
             }
             (CopyFinished, DeleteStarted) => {
                 provenance.annotations.is_purge = annotations.is_purge;
+                if annotations.is_passed {
+                    self.passed_end = self.passed_end.max(end_of(segment));
+                }
                 // An Apache Kafka leader completes the deletion of a replaced copy wherever the log starts.
                 if !annotations.is_purge && !provenance.annotations.is_replaced {
                     self.note_deleted(segment);
@@ -168,9 +173,9 @@ impl Catalog {
         self.deleted_spans.get(&epoch).is_some_and(|span| span.start < offset)
     }
 
-    /// The latest epoch up to this one that has had a deleted segment, and the end of its deleted records.
-    pub(crate) fn last_deleted(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.deleted_spans.range(..=epoch).next_back().map(|(epoch, span)| (*epoch, span.end))
+    /// Whether a leader's log start has passed a later segment than this one.
+    pub(crate) fn is_passed(&self, segment: &RemoteSegment) -> bool {
+        self.passed_end > end_of(segment)
     }
 
     /// The offset up to which some leader has deleted remote records of the log with these epochs. Its log start was at least that.

@@ -77,6 +77,11 @@ pub(crate) fn epoch_at(epochs: &[EpochEntry], offset: Offset) -> Option<LeaderEp
     epochs[..epochs.partition_point(|entry| entry.start_offset <= offset)].last().map(|entry| entry.epoch)
 }
 
+/// The epoch of a segment's last offset, and its end. A segment of a later history has the greater value.
+pub(crate) fn end_of(segment: &RemoteSegment) -> (Option<LeaderEpoch>, Offset) {
+    (epoch_at(&segment.epochs, segment.end - 1), segment.end)
+}
+
 /// The offset up to which a segment belongs to the log with these epochs.
 pub(crate) fn agreed_end(segment: &RemoteSegment, epochs: &[EpochEntry], log_end: Offset) -> Option<Offset> {
     epoch_spans(&segment.epochs, segment.end).rev().find_map(|(epoch, theirs)| {

@@ -14,7 +14,7 @@ use remote::{ErrorKind, RemoteSegment, StoreError};
 use storage::{ExportedSegment, LocalSegment, Log, RemoteState, SegmentExport};
 
 use crate::cleaned::{Series, SeriesPlan};
-use crate::coverage::{Coverage, Extent, epoch_at};
+use crate::coverage::{Coverage, Extent, end_of};
 use crate::head::HeadRepair;
 use crate::job::is_loss;
 use crate::next_copy::NextCopy;
@@ -227,9 +227,8 @@ impl TieredPartition {
         // An empty log that does not know its history takes the epochs and the producers of a segment with the same end.
         let lacks_history = log.size_bytes() == 0 && (log.has_unconfirmed_history() || log.latest_epoch().is_none());
         let least_end = log.end_offset() + i64::from(!lacks_history);
-        let is_ahead = |segment: &Arc<RemoteSegment>| {
-            segment.end >= least_end && epoch_at(&segment.epochs, segment.end - 1) >= log.latest_epoch()
-        };
+        let is_ahead =
+            |segment: &Arc<RemoteSegment>| segment.end >= least_end && end_of(segment).0 >= log.latest_epoch();
         let Some(segment) = self.remote.latest_segment(epoch).filter(is_ahead) else { return Some(Step::Lead(None)) };
         if !cx.may_maintain {
             return Some(Step::Wait(Task::Verify));
@@ -309,7 +308,7 @@ impl TieredPartition {
                 || self.remote.coverage(log).from(log.log_start_offset()).iter().any(is_foreign)
         };
         let may_give_up = !matches!(duty, Duty::Replica(replica) if !replica.is_leader || is_needed(replica.log))
-            && self.troubles.has_lasted(Task::Find, cx.grace_ms, cx.now.mono_ms);
+            && self.troubles.has_loss_lasted(Task::Find, cx.grace_ms, cx.now.mono_ms);
         match result {
             Err(error) if !(is_loss(&error) && may_give_up) => self.fail(Task::Find, error, cx),
             _ => self.has_found_segment = true,
@@ -382,12 +381,22 @@ impl TieredPartition {
         is_in_charge: bool,
         cx: &Context<'_>,
     ) -> Option<Step> {
-        let annotations = Annotations { is_purge: matches!(duty, Duty::Purge), ..Annotations::default() };
+        let is_passed = |segment: &RemoteSegment| {
+            let Duty::Replica(Replica { log, .. }) = duty else { return false };
+            segment.end <= log.log_start_offset() && end_of(segment).0 <= log.epochs().epoch_at(log.log_start_offset())
+        };
+        let announce = |segment: &Arc<RemoteSegment>| {
+            let (is_purge, is_passed) = (matches!(duty, Duty::Purge), is_passed(segment));
+            MetadataRecord::update(
+                segment,
+                DeleteStarted,
+                Annotations { is_purge, is_passed, ..Annotations::default() },
+            )
+        };
         let is_own = |segment: &&Arc<RemoteSegment>| self.failed_copies.contains(&segment.id);
         let doomed =
             self.remote.catalog().segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
-        let records: Vec<_> =
-            doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted, annotations)).collect();
+        let records: Vec<_> = doomed.take(DELETIONS_MAX).map(announce).collect();
         if !records.is_empty() {
             return self.publish(records);
         }
@@ -490,7 +499,7 @@ impl TieredPartition {
         let last = segment.end - 1;
         (*is_leader || self.replacing_since_ms.is_some())
             && last < log.end_offset()
-            && log.epochs().epoch_at(last) == epoch_at(&segment.epochs, last)
+            && log.epochs().epoch_at(last) == end_of(segment).0
     }
 
     /// Kafka can lose sight of a successor's segment if an earlier leader finishes an overlapping one late.
@@ -550,7 +559,7 @@ impl TieredPartition {
             }
             (Activity::Finding, JobResult::Status(result)) => self.on_search_ended(result, duty, cx),
             (Activity::Resuming(segment), JobResult::State(result)) => {
-                return Vec::from_iter(self.on_state_read(&segment, result, duty, cx));
+                return self.on_state_read(&segment, result, duty, cx);
             }
             (Activity::Deleting(segments), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Delete);
@@ -572,21 +581,27 @@ impl TieredPartition {
         result: Result<RemoteState, ReadError>,
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
-    ) -> Option<Step> {
-        let has_waited = self.troubles.has_lasted(Task::Verify, cx.grace_ms, cx.now.mono_ms);
-        let state = match result {
-            Ok(state) => Some(state),
-            Err(failure) if failure.lost == Some(segment.id) && has_waited => None,
-            Err(failure) => {
+    ) -> Vec<Step> {
+        let has_waited = self.troubles.has_loss_lasted(Task::Verify, cx.grace_ms, cx.now.mono_ms);
+        let result = match result {
+            Err(failure) if failure.lost != Some(segment.id) || !has_waited => {
                 // The next attempt tries another copy, or keeps the local records of the lost one in the quarantine.
                 self.remote.on_read_failed(&failure);
                 self.fail(Task::Verify, failure.error, cx);
-                return None;
+                return Vec::new();
             }
+            result => result,
         };
         self.troubles.clear(Task::Verify);
-        let Duty::Replica(Replica { pending_epoch: Some(_), log, .. }) = duty else { return None };
-        Some(Step::Lead(Some(state.unwrap_or_else(|| self.remote.listed_state(segment, log)))))
+        let Duty::Replica(Replica { pending_epoch: Some(_), log, .. }) = duty else { return Vec::new() };
+        match result {
+            Ok(state) => vec![Step::Lead(Some(state))],
+            Err(failure) => {
+                let report =
+                    (log.end_offset() < segment.end).then_some(Step::ReportLostSnapshot(segment.end, failure.error));
+                report.into_iter().chain([Step::Lead(Some(self.remote.listed_state(segment, log)))]).collect()
+            }
+        }
     }
 
     fn on_exported(

@@ -31,12 +31,14 @@ pub struct Annotations {
     pub is_purge: bool,
     /// Later copies have all offsets of the segment. The start of its deletion only makes Apache Kafka read those, and Zwirn keeps it.
     pub is_replaced: bool,
+    /// The deleting leader's log starts behind the segment's last offset and epoch. That need not hold for an abandoned history.
+    pub is_passed: bool,
 }
 
 impl Annotations {
     /// The field has a byte of flags, and then the horizon's epoch and offset if there is one.
     fn to_tags(self) -> UnknownTags {
-        let flags = [self.is_cleaned, self.has_placeholders, self.is_purge, self.is_replaced];
+        let flags = [self.is_cleaned, self.has_placeholders, self.is_purge, self.is_replaced, self.is_passed];
         let mut bytes = vec![flags.into_iter().rfold(0, |bits, flag| bits << 1 | u8::from(flag))];
         if let Some(EpochEnd { epoch, end_offset }) = self.horizon {
             bytes.extend(epoch.0.to_be_bytes().into_iter().chain(end_offset.0.to_be_bytes()));
@@ -48,12 +50,13 @@ impl Annotations {
         let Some((bits, rest)) = tags.get(FLAGS_TAG).and_then(<[u8]>::split_first) else {
             return Annotations::default();
         };
-        let [is_cleaned, has_placeholders, is_purge, is_replaced] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+        let [is_cleaned, has_placeholders, is_purge, is_replaced, is_passed] =
+            [1, 2, 4, 8, 16].map(|bit| bits & bit != 0);
         let horizon = rest.split_first_chunk().and_then(|(epoch, rest)| {
             let end_offset = Offset(i64::from_be_bytes(*rest.first_chunk()?));
             Some(EpochEnd { epoch: LeaderEpoch(i32::from_be_bytes(*epoch)), end_offset })
         });
-        Annotations { is_cleaned, horizon, has_placeholders, is_purge, is_replaced }
+        Annotations { is_cleaned, horizon, has_placeholders, is_purge, is_replaced, is_passed }
     }
 }
 

@@ -10,7 +10,7 @@ use remote::RemoteSegment;
 use storage::{EpochEntry, LeaderStart, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
 use crate::catalog::Entry;
-use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at};
+use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, end_of};
 use crate::lost_epochs::epochs_below;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, DeleteFinished, DeleteStarted};
@@ -161,11 +161,9 @@ impl RemoteLog {
 
     /// The best copy of the last segment of the latest history up to this leader epoch. There is none once that segment is deleted.
     pub(crate) fn latest_segment(&self, epoch: LeaderEpoch) -> Option<Arc<RemoteSegment>> {
-        let place = |of: &Entry| (epoch_at(&of.segment.epochs, of.segment.end - 1), of.segment.end);
-        let rank = |of: &&Entry| (place(of), Reverse(self.suspects.get(&of.segment.id)), of.provenance.rank);
-        let latest = self.catalog.entries(CopyFinished).filter(|of| place(of).0 <= Some(epoch)).max_by_key(rank)?;
-        let is_passed = self.catalog.last_deleted(epoch).is_some_and(|(epoch, end)| (Some(epoch), end) > place(latest));
-        (!is_passed).then(|| latest.segment.clone())
+        let rank = |of: &&Entry| (end_of(&of.segment), Reverse(self.suspects.get(&of.segment.id)), of.provenance.rank);
+        let known = self.catalog.entries(CopyFinished).filter(|of| end_of(&of.segment).0 <= Some(epoch));
+        known.max_by_key(rank).map(|of| of.segment.clone()).filter(|latest| !self.catalog.is_passed(latest))
     }
 
     /// The state behind a segment whose objects cannot be found. They may come back, so its offsets are not used again. Its producers

@@ -90,7 +90,7 @@ pub enum Step {
     Roll,
     /// See [`Log::keep_snapshot`].
     KeepSnapshot(Offset, Vec<u8>),
-    /// Neither a copy nor a replay gives the producer snapshot at this offset. The offload goes on without it.
+    /// Neither a copy nor a replay gives the producer snapshot at this offset. The replica goes on without it.
     ReportLostSnapshot(Offset, StoreError),
     /// An export has found damage in the local segment that holds this offset.
     CheckSegment(Offset),

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use remote::StoreError;
 
+use crate::job::is_loss;
+
 /// Each task has its own pauses, so that one that keeps failing does not stop the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
@@ -29,6 +31,8 @@ pub struct Trouble {
     pub since_ms: i64,
     pub failures: u32,
     retry_ms: i64,
+    /// Each failure since then has been a missing or damaged object.
+    loss_since_ms: Option<i64>,
 }
 
 #[derive(Default)]
@@ -40,7 +44,9 @@ impl Troubles {
         let pause_ms = policy.backoff_ms.saturating_mul(1 << failures.min(30)).min(policy.backoff_max_ms);
         let pause_ms = (pause_ms as f64 * (1.0 + policy.jitter.clamp(0.0, 0.5) * (2.0 * random - 1.0))) as i64;
         let retry_ms = now_ms.saturating_add(pause_ms.max(1));
-        self.0.insert(task, Trouble { error, since_ms, failures: failures.saturating_add(1), retry_ms });
+        let loss_since_ms =
+            is_loss(&error).then(|| self.0.get(&task).and_then(|known| known.loss_since_ms).unwrap_or(now_ms));
+        self.0.insert(task, Trouble { error, since_ms, failures: failures.saturating_add(1), retry_ms, loss_since_ms });
     }
 
     /// The task has succeeded, or has nothing left to do.
@@ -52,8 +58,8 @@ impl Troubles {
         self.0.get(&task).is_some_and(|trouble| now_ms < trouble.retry_ms)
     }
 
-    pub fn has_lasted(&self, task: Task, ms: i64, now_ms: i64) -> bool {
-        self.0.get(&task).is_some_and(|trouble| now_ms - trouble.since_ms >= ms)
+    pub fn has_loss_lasted(&self, task: Task, ms: i64, now_ms: i64) -> bool {
+        self.0.get(&task).and_then(|trouble| trouble.loss_since_ms).is_some_and(|since_ms| now_ms - since_ms >= ms)
     }
 
     pub fn next_retry_ms(&self, now_ms: i64) -> Option<i64> {

@@ -383,7 +383,7 @@ impl Steps {
                 }
             }
             Step::ReportLostSnapshot(offset, error) => change(&|log| {
-                tracing::warn!(dir = %log.dir().display(), offset = offset.0, %error, "the producer snapshot at the new local start is lost, so this replica may accept the retries of earlier producers; check the disk");
+                tracing::warn!(dir = %log.dir().display(), offset = offset.0, %error, "the producer snapshot at the new local start is lost, so this replica may accept the retries of earlier producers");
                 Ok(())
             }),
             Step::Lead(remote) => {

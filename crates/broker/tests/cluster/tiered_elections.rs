@@ -352,3 +352,38 @@ fn an_emptied_topic_whose_log_is_lost_continues_no_abandoned_history() {
     cluster.run(30_000);
     assert_eq!(cluster.consume(topic, 0), [""; 0]);
 }
+
+/// The short history has the later epoch, and delete-records removes all of it.
+#[test]
+fn a_leader_without_a_log_continues_its_history_although_a_later_one_is_deleted() {
+    let (mut cluster, topic, [old, stale]) =
+        after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
+    cluster.write_numbers(topic, 14..22);
+    cluster.run(3_000);
+    cluster.kill(stale);
+    cluster.start(old);
+    cluster.run(30_000);
+    cluster.reassign_tiered(old, vec![old]);
+    cluster.start(stale);
+    cluster.run_until_ready();
+    assert_eq!(cluster.delete_records(old, "t", 24), (ErrorCode::None, 24));
+    cluster.run(3_000);
+    cluster.remove_replica_files(old);
+    cluster.run(30_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(24..40));
+}
+
+#[test]
+fn an_outage_does_not_count_as_the_wait_for_missing_objects() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    let leader = cluster.leader(topic);
+    cluster.store.set_fault(FaultMode::Unavailable);
+    cluster.remove_replica_files(leader);
+    cluster.run(30_000);
+    cluster.store.set_fault(FaultMode::None);
+    cluster.store.remove(&cluster.remote_log(8).replace(".log", ".rsm-manifest"));
+    for (ms, end) in [(8_000, Err(ErrorCode::NotLeaderOrFollower)), (8_000, Ok(12))] {
+        cluster.run(ms);
+        assert_eq!(cluster.offset(topic, -1), end);
+    }
+}
