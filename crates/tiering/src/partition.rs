@@ -354,7 +354,8 @@ impl TieredPartition {
         if !self.is_idle() {
             return None;
         }
-        if !is_deleted && !(matches!(duty, Duty::Purge) && cx.may_delete) {
+        let is_purged = matches!(duty, Duty::Purge) && cx.may_delete;
+        if !is_deleted && !is_purged {
             self.troubles.clear(Task::Find);
             return self.delete(Vec::new(), duty, false, cx);
         }

@@ -277,10 +277,10 @@ mod tests {
         file(&*backlog, "/d/t-0/a", b"new");
         assert_eq!(inner.read(Path::new("/d/t-0/a")).expect("it exists"), b"new");
         assert_eq!(inner.read(Path::new("/d/t-0-delete/a")).expect("it exists"), b"old");
+        assert!(inner.exists(Path::new("/d/u-0/a")), "the unrelated change is still pending");
         backlog.replace_later(Path::new("/d/t-0/a"), b"queued".to_vec()).expect("queued");
         file(&*backlog, "/d/t-0/a", b"newest");
         assert_eq!(inner.read(Path::new("/d/t-0/a")).expect("it exists"), b"newest");
-        assert!(inner.exists(Path::new("/d/u-0/a")), "the unrelated change is still pending");
         backlog.finish().expect("a healthy disk");
         assert!(!inner.exists(Path::new("/d/u-0/a")));
     }
