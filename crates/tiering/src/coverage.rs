@@ -78,7 +78,7 @@ pub(crate) fn epoch_at(epochs: &[EpochEntry], offset: Offset) -> Option<LeaderEp
 }
 
 /// The epoch of a segment's last offset, and its end. A segment of a later history has the greater value.
-pub(crate) fn end_of(segment: &RemoteSegment) -> (Option<LeaderEpoch>, Offset) {
+pub fn end_of(segment: &RemoteSegment) -> (Option<LeaderEpoch>, Offset) {
     (epoch_at(&segment.epochs, segment.end - 1), segment.end)
 }
 

@@ -23,6 +23,7 @@ mod troubles;
 mod unused;
 
 pub use catalog::Catalog;
+pub use coverage::end_of;
 pub use job::{Job, JobResult};
 pub use partition::TieredPartition;
 pub use read::{ReadError, RemoteRecords};

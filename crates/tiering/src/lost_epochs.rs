@@ -27,7 +27,7 @@ pub(crate) fn head_epochs(catalog: &Catalog, log: &Log) -> Option<(Vec<EpochEntr
 
 /// No checksum covers the epoch file or its copy in a remote segment, but the metadata have one. A record that agrees with the log proves
 /// all earlier ones of its segment and of its epoch. Returns the corrected epochs and their end, if the record at `anchor` or its extent
-/// proves the log's wrong.
+/// contradicts the log's own.
 pub(crate) fn corrected_epochs(
     catalog: &Catalog,
     log: &Log,

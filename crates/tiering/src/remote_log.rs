@@ -159,7 +159,7 @@ impl RemoteLog {
         points
     }
 
-    /// The best copy of the last segment of the latest history up to this leader epoch. There is none once that segment is deleted.
+    /// The best copy of the last segment of the latest history up to this leader epoch. There is none once a log start has passed it.
     pub(crate) fn latest_segment(&self, epoch: LeaderEpoch) -> Option<Arc<RemoteSegment>> {
         let rank = |of: &&Entry| (end_of(&of.segment), Reverse(self.suspects.get(&of.segment.id)), of.provenance.rank);
         let known = self.catalog.entries(CopyFinished).filter(|of| end_of(&of.segment).0 <= Some(epoch));

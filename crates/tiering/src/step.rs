@@ -1,4 +1,4 @@
-//! What a [`TieredPartition`](crate::TieredPartition) learns from its broker, and the steps that it returns.
+//! Defines the inputs that a broker gives a [`TieredPartition`](crate::TieredPartition), and the steps that it gets back.
 
 use faults::Fault;
 use protocol::time::Now;

@@ -50,8 +50,7 @@ struct Restore {
 pub(super) struct Restores(BTreeMap<PartitionKey, Restore>);
 
 fn last_epoch(segment: &RemoteSegment) -> LeaderEpoch {
-    let mut epochs = segment.epochs.iter().filter(|entry| entry.start_offset < segment.end);
-    epochs.next_back().map_or(LeaderEpoch::NONE, |entry| entry.epoch)
+    tiering::end_of(segment).0.unwrap_or(LeaderEpoch::NONE)
 }
 
 fn epoch_end(response: Response<'_>) -> Option<EpochEnd> {

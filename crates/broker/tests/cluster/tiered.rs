@@ -8,6 +8,7 @@ use protocol::messages::alter_partition_reassignments_request::{ReassignablePart
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::records::ControlRecordType;
 use remote::mem::FaultMode;
+use tiering::MetadataRecord;
 
 use super::*;
 
@@ -63,6 +64,22 @@ impl Cluster {
     pub(super) fn remote_segments(&self) -> Vec<i64> {
         let base = |key: &String| key.strip_suffix(".log")?.rsplit('/').next()?[..20].parse().ok();
         self.store.keys().iter().filter_map(base).collect()
+    }
+
+    /// The records of `__remote_log_metadata` on broker 1.
+    pub(super) fn remote_metadata(&self) -> Vec<MetadataRecord> {
+        let (disk, mut all, mut scratch) = (&self.members[&1].disk, Vec::new(), Scratch::default());
+        for file in
+            (0..3).flat_map(|at| disk.files_with(Path::new(&format!("/data/__remote_log_metadata-{at}")), ".log"))
+        {
+            for batch in Batches::new(&file).flatten() {
+                let records = batch.records(&mut scratch).expect("records").flatten();
+                all.extend(
+                    records.map(|record| record.value.and_then(MetadataRecord::decode).expect("valid metadata")),
+                );
+            }
+        }
+        all
     }
 
     pub(super) fn remote_log(&self, base: i64) -> String {
@@ -270,6 +287,14 @@ fn retention_and_delete_records_remove_remote_segments_and_the_start_stays() {
 fn a_deleted_topic_leaves_no_object_although_all_brokers_restart_while_the_store_is_down() {
     for (is_down, is_hung) in [(false, false), (true, false), (false, true)] {
         let (mut cluster, topic) = tiered(1, &[]);
+        if is_hung {
+            // The leader of the partition's metadata would record the deletion in place of another broker.
+            let image = cluster.members[&1].node.as_ref().expect("alive").image();
+            let metadata = image.topic(tiering::METADATA_TOPIC).expect("it exists").id;
+            let index = tiering::metadata_partition(PartitionKey::new(topic, 0), 3);
+            cluster.reassign_tiered(1, vec![cluster.partition(metadata, index).leader]);
+            cluster.run(5_000);
+        }
         cluster.store.set_fault(if is_down { FaultMode::Unavailable } else { FaultMode::None });
         cluster.is_store_hung = is_hung;
         cluster.write_numbers(topic, 14..18);
@@ -277,6 +302,8 @@ fn a_deleted_topic_leaves_no_object_although_all_brokers_restart_while_the_store
         cluster.delete_topic(1, "t");
         cluster.run(2_000);
         assert_eq!(cluster.store.keys().is_empty(), !is_down && !is_hung);
+        // A broker that starts from a snapshot of the cluster's metadata learns of the deletion only from this record.
+        assert!(cluster.remote_metadata().iter().any(|of| matches!(of, MetadataRecord::PartitionDeleted { .. })));
         cluster.restart_changed(&[1, 2, 3], |_, _| {});
         cluster.store.set_fault(FaultMode::None);
         cluster.release_disks();

@@ -369,17 +369,12 @@ fn a_purge_that_arrives_after_the_topic_is_tiered_again_deletes_no_offloaded_rec
 
 /// The offsets of the segments that Apache Kafka would list.
 fn listed_by_kafka(cluster: &Cluster) -> Vec<(i64, i64)> {
-    let (mut listed, mut scratch) = (std::collections::BTreeMap::new(), Scratch::default());
-    let disk = &cluster.members[&1].disk;
-    for file in (0..3).flat_map(|at| disk.files_with(Path::new(&format!("/data/__remote_log_metadata-{at}")), ".log")) {
-        for batch in Batches::new(&file).flatten() {
-            for record in batch.records(&mut scratch).expect("records").flatten() {
-                match record.value.and_then(MetadataRecord::decode).expect("valid metadata") {
-                    MetadataRecord::CopyStarted(of) => _ = listed.insert(of.id, (of.start.0, of.end.0)),
-                    MetadataRecord::Update { id, state: SegmentState::DeleteStarted, .. } => _ = listed.remove(&id),
-                    _ => {}
-                }
-            }
+    let mut listed = std::collections::BTreeMap::new();
+    for record in cluster.remote_metadata() {
+        match record {
+            MetadataRecord::CopyStarted(of) => _ = listed.insert(of.id, (of.start.0, of.end.0)),
+            MetadataRecord::Update { id, state: SegmentState::DeleteStarted, .. } => _ = listed.remove(&id),
+            _ => {}
         }
     }
     let mut offsets = Vec::from_iter(listed.into_values());
