@@ -17,6 +17,7 @@ mod links;
 mod load;
 mod loggers;
 mod long_responses;
+mod mirrors;
 mod node;
 mod pattern_queue;
 mod peers;
@@ -42,7 +43,7 @@ pub use gateway::{
     ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, LoginQueue, TopicTraffic, Traffic,
 };
 pub use limits::{ClientKey, Limit, MemoryBudget, MemoryShare};
-pub use links::QuorumChannel;
+pub use links::{Purpose as LinkPurpose, QuorumChannel};
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
 pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError};
 pub use planted::PlantedFaults;

@@ -65,6 +65,18 @@ pub enum Purpose {
     StopCheck,
     /// Requests for `__remote_log_metadata`, and a follower's questions before it skips to remote storage.
     RemoteLogs,
+    /// Requests for the state of the mirrors that another broker leads.
+    Mirrors,
+    /// A mirror's requests to a broker of its source, apart from fetches.
+    Source,
+    /// A mirror's fetches from a broker of its source, by the fetcher with this index.
+    SourceFetch(u8),
+}
+
+impl Purpose {
+    pub fn is_of_other_cluster(self) -> bool {
+        matches!(self, Purpose::Source | Purpose::SourceFetch(_))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -199,6 +211,7 @@ impl Backoff {
 
 struct Link<P> {
     peer: Peer,
+    client_id: String,
     state: State,
     versions: BTreeMap<i16, (i16, i16)>,
     deadline_ms: i64,
@@ -312,6 +325,8 @@ impl<P> Links<P> {
         self.next += 1;
         let link = Link {
             peer: peer.clone(),
+            // Another cluster would take a node id for one of its own.
+            client_id: if peer.purpose.is_of_other_cluster() { &peer.listener } else { &self.client_id }.clone(),
             state: State::Waiting,
             versions: BTreeMap::new(),
             deadline_ms: self.backoff.get(peer).map_or(now.mono_ms, Backoff::over_ms),
@@ -377,7 +392,7 @@ impl<P> Links<P> {
             ..Default::default()
         };
         // Version 3 is the newest that every broker since 2.4 reads, and this node needs nothing from a later one.
-        let frame = encode_request(ApiKey::ApiVersions, 3, -1, Some(&self.client_id), &hello)
+        let frame = encode_request(ApiKey::ApiVersions, 3, -1, Some(&link.client_id), &hello)
             .expect("a fixed small message fits its fields");
         effects.push(Effect::Send { link: id, frame: Frame { bytes: frame, ..Frame::default() } });
     }
@@ -460,7 +475,11 @@ impl<P> Links<P> {
 
     /// Closes all links of a purpose. Their requests fail as disconnected.
     pub fn close_all(&mut self, purpose: Purpose, effects: &mut Vec<Effect>) {
-        let ids: Vec<LinkId> = self.by_peer.iter().filter(|(p, _)| p.purpose == purpose).map(|(_, id)| *id).collect();
+        self.close_if(|peer| peer.purpose == purpose, effects);
+    }
+
+    pub fn close_if(&mut self, is_closed: impl Fn(&Peer) -> bool, effects: &mut Vec<Effect>) {
+        let ids: Vec<LinkId> = self.by_peer.iter().filter(|(p, _)| is_closed(p)).map(|(_, id)| *id).collect();
         for id in ids {
             self.drop_link(id, Failure::Disconnected, effects);
         }
@@ -540,7 +559,7 @@ impl<P> Links<P> {
             }
             let correlation = link.correlation_next;
             link.correlation_next = link.correlation_next.wrapping_add(1) & i32::MAX;
-            match build(version, correlation, &self.client_id) {
+            match build(version, correlation, &link.client_id) {
                 Ok(bytes) => {
                     if link.peer.purpose == Purpose::Quorum {
                         self.quorum_channel.requests += 1;

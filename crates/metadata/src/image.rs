@@ -14,6 +14,7 @@ use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use crate::acls::Acls;
 use crate::config::is_sensitive_broker_key;
 use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
+use crate::mirror::Mirrors;
 
 /// The leader id of a partition without a leader.
 pub const NO_LEADER: NodeId = NodeId::NONE;
@@ -171,6 +172,7 @@ pub struct MetadataImage {
     pub producer_ids_next: i64,
     pub producer_ids_owner: (NodeId, i64),
     pub acls: Acls,
+    pub mirrors: Mirrors,
     pub scram: BTreeMap<(String, i8), UserScramCredentialRecord<'static>>,
     pub tokens: BTreeMap<String, DelegationTokenRecord<'static>>,
     /// The state of a migration from ZooKeeper (`ZkMigrationState`), or 0 if the cluster never had one.
@@ -196,6 +198,8 @@ pub struct MetadataDelta {
     pub acls_changed: bool,
     pub credentials_changed: bool,
     pub producer_ids_changed: bool,
+    /// A mirror's settings have changed. The state of its topics counts as a change of their partitions.
+    pub mirrors_changed: bool,
     /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
     pub everything: bool,
@@ -213,6 +217,7 @@ impl MetadataDelta {
             && !self.acls_changed
             && !self.credentials_changed
             && !self.producer_ids_changed
+            && !self.mirrors_changed
             && self.topics_deleted.is_empty()
             && self.topics_created.is_empty()
             && self.partitions.is_empty()
@@ -309,6 +314,12 @@ impl MetadataImage {
         let mut keys = of_brokers.flat_map(|(_, configs)| configs.keys());
         !self.scram.is_empty()
             || !self.tokens.is_empty()
+            || self
+                .mirrors
+                .settings
+                .values()
+                .flat_map(BTreeMap::keys)
+                .any(|key| crate::mirror::settings::is_secret(key))
             || keys.any(|key| key != RESTORE_KEY && is_sensitive_broker_key(key))
     }
 
@@ -381,6 +392,7 @@ impl MetadataImage {
             MetadataRecord::Partition(r) => return self.set_partition(r, delta),
             MetadataRecord::PartitionChange(r) => return self.change_partition(r, delta),
             MetadataRecord::RemoveTopic(r) => return self.remove_topic(r.topic_id, delta),
+            MetadataRecord::Config(r) if self.mirrors.apply(r, &self.topics, delta).is_some() => {}
             MetadataRecord::Config(r) => self.set_config(r, delta),
             MetadataRecord::FeatureLevel(r) => return self.set_feature(r, delta),
             MetadataRecord::ProducerIds(r) => {
@@ -583,6 +595,7 @@ impl MetadataImage {
         let unknown = || ReplayError::Unknown { record: "RemoveTopicRecord", what: format!("topic {id}") };
         let topic = self.topics.remove(&id).ok_or_else(unknown)?;
         self.topic_ids.remove(&topic.name);
+        self.mirrors.remove_topic(id);
         self.configs.remove(&ConfigResource::topic(&topic.name));
         if let Some(name) = dotted_name(&topic.name) {
             self.dotted_names.remove(&name);

@@ -7,6 +7,7 @@ pub mod controller;
 pub mod features;
 pub mod health;
 pub mod image;
+pub mod mirror;
 pub mod planner;
 pub mod quotas;
 mod scram;

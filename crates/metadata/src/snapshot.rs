@@ -36,6 +36,7 @@ impl MetadataImage {
             records.extend(topic.partitions.iter().map(|(number, p)| partition_record(topic.id, *number, p)));
         }
         self.config_records(&mut records);
+        records.extend(self.mirrors.records());
         if self.producer_ids_next > 0 {
             let (NodeId(broker_id), broker_epoch) = self.producer_ids_owner;
             records.push(MetadataRecord::ProducerIds(ProducerIdsRecord {

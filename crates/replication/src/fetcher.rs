@@ -16,6 +16,7 @@ use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 /// The next request waits this long for the records of the last response to be written. After that it leaves out the
 /// partitions on the slow disk.
 const WRITE_WAIT_MS: i64 = 20;
+const THROTTLE_MS_MAX: i64 = 600_000;
 
 /// A follower's next fetch offset, and the leader epoch that it believes to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +45,7 @@ pub enum FetcherOutcome {
     Backoff { until_ms: i64 },
 }
 
+#[derive(Clone, Copy)]
 pub struct Limits {
     pub min_bytes: i32,
     pub max_wait_ms: i32,
@@ -71,6 +73,10 @@ pub struct Fetcher {
     /// The time until which the next request waits for writes, once it has begun to.
     write_wait_ms: Option<i64>,
     is_waiting_for_writes: bool,
+    /// See [`Fetcher::renew_session`].
+    wants_new_session: bool,
+    /// A source's last response had news of all partitions in the session, as of this time.
+    answered_ms: Option<i64>,
 }
 
 impl Fetcher {
@@ -89,6 +95,8 @@ impl Fetcher {
             not_before_ms: i64::MIN,
             write_wait_ms: None,
             is_waiting_for_writes: false,
+            wants_new_session: false,
+            answered_ms: None,
         }
     }
 
@@ -216,11 +224,13 @@ impl Fetcher {
         if self.in_flight || now.mono_ms < self.not_before_ms {
             return None;
         }
-        if !self.delayed.is_empty() {
-            self.changed.extend(self.delayed.extract_if(.., |_, at| *at <= now.mono_ms).map(|(key, _)| key));
-        }
+        self.end_backoffs(now);
         if self.wanted.len() == self.delayed.len() {
             return None;
+        }
+        let is_renewal = std::mem::take(&mut self.wants_new_session);
+        if is_renewal {
+            self.on_failure(self.not_before_ms);
         }
         let is_full = self.session_epoch == 0;
         if is_full {
@@ -264,7 +274,7 @@ impl Fetcher {
         Some(FetchRequest {
             replica_id: -1,
             replica_state: self.replica_state(broker_epoch),
-            max_wait_ms: i64::from(limits.max_wait_ms).min(delayed_ms) as i32,
+            max_wait_ms: if is_renewal { 0 } else { i64::from(limits.max_wait_ms).min(delayed_ms) as i32 },
             min_bytes: limits.min_bytes,
             max_bytes: limits.response_max_bytes,
             session_id: self.session_id,
@@ -273,6 +283,13 @@ impl Fetcher {
             forgotten_topics_data: self.take_forgotten(),
             ..Default::default()
         })
+    }
+
+    #[inline]
+    fn end_backoffs(&mut self, now: Now) {
+        if !self.delayed.is_empty() {
+            self.changed.extend(self.delayed.extract_if(.., |_, at| *at <= now.mono_ms).map(|(key, _)| key));
+        }
     }
 
     /// Takes the partitions that are to be removed from the leader's session.
@@ -329,6 +346,25 @@ impl Fetcher {
             self.forget_session();
         }
         Ok(())
+    }
+
+    /// Makes the next request a full one that does not wait, so that its response has the offsets of every partition.
+    pub fn renew_session(&mut self) {
+        self.wants_new_session = true;
+    }
+
+    /// Another cluster's quotas apply to its mirrors (KIP-219). A throttled response is empty whatever the logs hold.
+    pub fn on_source_response(&mut self, response: &FetchResponse<'_>, now: Now) {
+        match response.throttle_time_ms {
+            ms @ 1.. => self.not_before_ms = now.mono_ms + i64::from(ms).min(THROTTLE_MS_MAX),
+            _ if response.error_code == 0 => self.answered_ms = Some(now.mono_ms),
+            _ => {}
+        }
+    }
+
+    /// When the source has last confirmed that it has nothing new for a partition.
+    pub fn answered_ms(&self, key: PartitionKey) -> Option<i64> {
+        self.answered_ms.filter(|_| self.wanted.contains(&key) && !self.delayed.contains_key(&key))
     }
 
     fn on_request_ended(&mut self) {

@@ -7,6 +7,7 @@ use protocol::{NodeId, Offset};
 use crate::isr::{LaggingFollower, PendingIsr};
 use crate::partition::{Partition, PartitionState, Role};
 use crate::read::ReadRequest;
+use crate::source::SourceFetch;
 
 /// The leader's record of one follower. A fetch acknowledges everything below its fetch offset
 /// (rule 3).
@@ -34,11 +35,19 @@ pub struct Leader {
     pub(crate) pending: Option<PendingIsr>,
     pub(crate) retry_ms: i64,
     since_ms: i64,
+    pub(crate) source: Option<Box<SourceFetch>>,
 }
 
 impl Leader {
     pub(crate) fn new(epoch_start: Offset, now: Now) -> Self {
-        Self { epoch_start, followers: Vec::new(), pending: None, retry_ms: i64::MIN, since_ms: now.mono_ms }
+        Self {
+            epoch_start,
+            followers: Vec::new(),
+            pending: None,
+            retry_ms: i64::MIN,
+            since_ms: now.mono_ms,
+            source: None,
+        }
     }
 
     /// Starts a new epoch. ISR members count as caught up now, so that none is removed before it
@@ -82,6 +91,12 @@ impl Leader {
             };
             self.followers.insert(at, follower);
         }
+    }
+
+    /// Only the leader of a mirror truncates. A follower that was further has to show where it is now.
+    pub(crate) fn on_truncated(&mut self, end: Offset) {
+        self.epoch_start = self.epoch_start.min(end);
+        self.followers.iter_mut().filter(|f| f.log_end > end).for_each(|f| f.log_end = Offset::NONE);
     }
 
     pub(crate) fn follower(&self, id: NodeId) -> Option<&Follower> {

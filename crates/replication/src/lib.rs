@@ -14,6 +14,7 @@ mod read;
 mod relocation;
 mod session;
 mod session_cache;
+mod source;
 #[cfg(test)]
 mod tests;
 
@@ -24,3 +25,4 @@ pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, Pl
 pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, TimestampQuery};
 pub use session::{FetchSession, MISSING_MAX, SessionEntry};
 pub use session_cache::{SessionCache, SessionId, SessionOwner, SessionSize};
+pub use source::{Access, Halt, LagClock, SourceFetch};

@@ -11,6 +11,7 @@ use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, LeaderStar
 
 use crate::isr::PendingIsr;
 use crate::leader::Leader;
+use crate::source::Access;
 
 /// A leader refuses appends while its log directory has this many times the queue at which the broker slows producers down.
 const CONGESTION_MAX: u64 = 4;
@@ -66,7 +67,7 @@ pub enum Role {
 }
 
 /// The result of a follower's append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FollowerAppend {
     pub appended: bool,
     pub high_watermark_moved: bool,
@@ -82,7 +83,7 @@ pub enum AppendRefused {
 }
 
 /// Invariants, see [`Partition::check`]: the high watermark never exceeds the written end, and never
-/// decreases within one role; a leader is in its own ISR; the leader epoch and the partition epoch
+/// decreases within one role unless the log is truncated; a leader is in its own ISR; the leader epoch and the partition epoch
 /// never decrease.
 pub struct Partition {
     pub key: PartitionKey,
@@ -92,7 +93,7 @@ pub struct Partition {
     pub(crate) high_watermark: Offset,
     /// The offsets in the leader's last response. A follower's own follow them as the records are written.
     leader_high_watermark: Offset,
-    leader_log_start: LeaderStart,
+    pub(crate) leader_log_start: LeaderStart,
     /// The latest `LogAppendTime` that this process has assigned, or -1.
     append_time_ms: i64,
     /// Remote storage has the offsets from the local start to this one. It is `None` until that is known.
@@ -103,6 +104,7 @@ pub struct Partition {
     blank_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
+    pub(crate) access: Access,
     pub(crate) settings: Settings,
 }
 
@@ -140,6 +142,7 @@ impl Partition {
             blank_epoch: LeaderEpoch(0),
             state,
             role: Role::Idle,
+            access: Access::Writable,
             settings,
         }
     }
@@ -268,6 +271,9 @@ impl Partition {
                     }
                     leader.set_replicas(&self.state, self.local, now);
                     leader.admit(&before.isr, &self.state.isr, now);
+                    if self.access == Access::Promoting {
+                        self.begin_own_epoch()?;
+                    }
                 }
                 _ => self.become_leader(now)?,
             }
@@ -285,7 +291,7 @@ impl Partition {
     fn become_leader(&mut self, now: Now) -> Result<(), StorageError> {
         let epoch = self.state.leader_epoch;
         let start = self.log.end_offset();
-        self.log.assign_epoch_start(epoch)?;
+        self.begin_own_epoch()?;
         self.log.on_caught_up(now);
         tracing::info!(topic = %self.topic, partition = self.key.partition, epoch = epoch.0, start = start.0, high_watermark = self.high_watermark.0, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
@@ -316,6 +322,9 @@ impl Partition {
     ) -> Result<AppendInfo, AppendRefused> {
         if !self.is_leader() {
             return Err(AppendRefused::Code(ErrorCode::NotLeaderOrFollower));
+        }
+        if self.access != Access::Writable {
+            self.access.check(origin).map_err(AppendRefused::Code)?;
         }
         if acks_all && self.is_under_min_isr() {
             return Err(AppendRefused::Code(ErrorCode::NotEnoughReplicas));
@@ -503,6 +512,9 @@ impl Partition {
             tracing::warn!(topic = %self.topic, partition = self.key.partition, to = end.0, high_watermark = self.high_watermark.0, "the log was truncated below the high watermark");
         }
         (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), Offset::NONE);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_truncated(end);
+        }
         // The log has replayed its transactions, and takes them all for unreplicated.
         self.log.on_high_watermark(self.high_watermark);
     }

@@ -9,6 +9,7 @@ use storage::{
 };
 
 use crate::partition::{Partition, Role};
+use crate::source::Access;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
@@ -166,7 +167,7 @@ impl Partition {
             aborted: Vec::new(),
         };
         if self.diverges(request) {
-            let ends = self.log.epochs().end_offset_for(request.last_fetched_epoch, self.log.end_offset());
+            let ends = self.end_of_epoch(request.last_fetched_epoch);
             result.diverging = Some(ends.ok_or(ErrorCode::OffsetOutOfRange)?);
             return Ok(result);
         }
@@ -236,7 +237,7 @@ impl Partition {
         if !request.last_fetched_epoch.is_known() {
             return false;
         }
-        let ends = self.log.epochs().end_offset_for(request.last_fetched_epoch, self.log.end_offset());
+        let ends = self.end_of_epoch(request.last_fetched_epoch);
         ends.is_none_or(|ends| ends.epoch < request.last_fetched_epoch || ends.end_offset < request.offset)
     }
 
@@ -290,6 +291,8 @@ impl Partition {
             // DIFFERS: Kafka knows no first offset that is pending upload while the active segment is empty. Zwirn answers the log end.
             TimestampQuery::EarliestPendingUpload => Ok(copied_end.map(|end| at(end.max(self.log.local_start())))),
             TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable),
+            // A copy has no batch of its leader's epoch.
+            TimestampQuery::Latest if self.access == Access::Mirror => Ok(Some(at(upto))),
             TimestampQuery::Latest => {
                 let leader_epoch = Some(self.state.leader_epoch).filter(|e| e.is_known());
                 Ok(Some(TimestampOffset { timestamp: -1, offset: upto, leader_epoch }))
@@ -316,7 +319,12 @@ impl Partition {
         if !self.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        Ok(self.log.epochs().end_offset_for(epoch, self.log.end_offset()))
+        Ok(self.end_of_epoch(epoch))
+    }
+
+    #[inline]
+    fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
+        self.log.epochs().end_offset_for(epoch, self.log.end_offset()).or_else(|| self.end_of_later_epoch(epoch))
     }
 
     /// This follower's fetch offset, log start offset and last epoch. The epoch is −1 if the log

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use broker::LinkPurpose;
 use metadata::config::{Listener, NodeConfig};
 use mio::net::{TcpListener, TcpStream};
 use socket2::{Domain, SockRef, Socket, Type};
@@ -78,11 +79,11 @@ fn open_exactly(address: SocketAddr, backlog: i32) -> io::Result<TcpListener> {
     Ok(TcpListener::from_std(socket.into()))
 }
 
-/// Sets a connection's options. `follows` marks a replica fetcher's connection. Buffer sizes change only if the file
+/// Sets a connection's options. An accepted one has no `purpose`. Buffer sizes change only if the file
 /// sets them.
 /// DIFFERS: Kafka's default buffers of 100 and 64 KiB turn off the kernel's auto-tuning, which serves fast and distant
 /// peers better. Zwirn sets a size only if the file has one.
-pub fn configure(stream: &TcpStream, config: &NodeConfig, follows: bool) -> io::Result<()> {
+pub fn configure(stream: &TcpStream, config: &NodeConfig, purpose: Option<LinkPurpose>) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     // A peer whose machine has died sends nothing. Without keepalive its connection would stay open wherever idle ones
@@ -93,9 +94,13 @@ pub fn configure(stream: &TcpStream, config: &NodeConfig, follows: bool) -> io::
     if let Some(size) = set("socket.send.buffer.bytes", config.socket_send_buffer_bytes) {
         socket.set_send_buffer_size(size)?;
     }
-    let receive = match follows {
-        true => set("replica.socket.receive.buffer.bytes", config.replica_socket_receive_buffer_bytes),
-        false => set("socket.receive.buffer.bytes", config.socket_receive_buffer_bytes),
+    let receive = match purpose {
+        // A size that suits the local network would starve a distant source.
+        Some(purpose) if purpose.is_of_other_cluster() => None,
+        Some(LinkPurpose::Replication(_)) => {
+            set("replica.socket.receive.buffer.bytes", config.replica_socket_receive_buffer_bytes)
+        }
+        _ => set("socket.receive.buffer.bytes", config.socket_receive_buffer_bytes),
     };
     if let Some(size) = receive {
         socket.set_recv_buffer_size(size)?;
@@ -117,7 +122,7 @@ mod tests {
             open_exactly(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0), 1).expect("a port of the system's choice");
         for (follows, bytes) in [(false, 20_000), (true, 30_000)] {
             let stream = TcpStream::connect(listener.local_addr().expect("bound")).expect("loopback");
-            configure(&stream, &config, follows).expect("an open socket");
+            configure(&stream, &config, follows.then_some(LinkPurpose::Replication(0))).expect("an open socket");
             let size = SockRef::from(&stream).recv_buffer_size().expect("an open socket");
             // Linux doubles the size for its bookkeeping. macOS rounds it up to whole segments.
             assert!(if cfg!(target_os = "linux") { size == 2 * bytes } else { size >= bytes }, "{size}");

@@ -36,7 +36,7 @@ impl LeaderStart {
         LeaderStart { offset, requested: offset, size: 0 }
     }
 
-    pub(crate) const fn unrequested(offset: Offset) -> LeaderStart {
+    pub const fn unrequested(offset: Offset) -> LeaderStart {
         LeaderStart { offset, requested: Offset::NONE, size: 0 }
     }
 

@@ -29,6 +29,7 @@ mod new_logs;
 mod payload;
 pub mod placeholder;
 mod producers;
+pub mod promotion;
 pub mod quarantine;
 pub mod real;
 pub mod rebuild;

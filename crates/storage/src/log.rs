@@ -267,6 +267,11 @@ impl Log {
         self.segments.keys().next().copied().unwrap_or(self.log_start)
     }
 
+    /// The wall-clock time of the last append, unless the log is empty.
+    pub fn modified_ms(&self) -> Option<i64> {
+        self.segments.values().rfind(|segment| segment.size > 0).map(|segment| segment.modified_ms)
+    }
+
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }

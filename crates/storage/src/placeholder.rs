@@ -67,19 +67,23 @@ pub(crate) struct MarkerSpec {
 
 impl MarkerSpec {
     pub fn build(&self, kind: ControlRecordType, offset: Offset, leader_epoch: LeaderEpoch) -> Vec<u8> {
+        let mut bytes = self.encode(kind, BASE_SEQUENCE);
+        set_base_offset(&mut bytes, offset);
+        set_partition_leader_epoch(&mut bytes, leader_epoch);
+        bytes
+    }
+
+    pub fn encode(&self, kind: ControlRecordType, base_sequence: i32) -> Vec<u8> {
         let mut builder = BatchBuilder::new(BatchSpec {
             producer_id: self.producer_id,
             producer_epoch: self.producer_epoch,
-            base_sequence: BASE_SEQUENCE,
+            base_sequence,
             transactional: true,
             control: true,
             ..BatchSpec::default()
         });
         let [a, b, c, d] = self.coordinator_epoch.max(0).to_be_bytes();
         builder.append(self.timestamp, Some(&control_key(kind)), Some(&[0, 0, a, b, c, d]), &[]);
-        let mut bytes = builder.build();
-        set_base_offset(&mut bytes, offset);
-        set_partition_leader_epoch(&mut bytes, leader_epoch);
-        bytes
+        builder.build()
     }
 }

@@ -13,6 +13,7 @@ use protocol::records::{BatchHeader, ControlRecordType, crc32c, sequence_after};
 use protocol::wire::Reader;
 
 use crate::disk::Disk;
+use crate::promotion::is_producer_reset;
 use crate::segment::file_name;
 use crate::txn_index::AbortedTxn;
 
@@ -196,6 +197,9 @@ impl ProducerStates {
         self.end_offset = self.end_offset.max(header.next_offset());
         if !header.has_producer_id() {
             return None;
+        }
+        if is_producer_reset(header) {
+            self.entries.retain(|_, entry| entry.current_txn_first_offset.is_some());
         }
         let entry = self.entries.entry(header.producer_id).or_insert_with(ProducerEntry::new);
         if header.producer_epoch != entry.epoch {

@@ -32,6 +32,10 @@ impl Props {
         self.0.get(key).map(String::as_str)
     }
 
+    pub fn values(&self) -> &BTreeMap<String, String> {
+        &self.0
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(k, v)| (k.as_str(), v.as_str()))
     }

@@ -10,7 +10,7 @@ const ORDER: &[&str] = &[
     // Shared types and facts.
     "effect", "planted", "random", "rate", "settings", "topics", "world", "limits", "client_queues", "loggers", "apis",
     // Components.
-    "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "remote_logs", "registration",
+    "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "remote_logs", "mirrors", "registration",
     "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
     "forwarding", "controller", "thread_state",
     // Handlers use components, and the node connects both.

@@ -32,6 +32,7 @@ use protocol::messages::{ListTransactionsRequest, ListTransactionsResponse};
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
+use replication::Access;
 
 use super::Coordinators;
 use super::hanging_outcome::{CoordinatorState, LogEvidence, OWN_EPOCH_TAG, UNFILTERED_TAG, outcome};
@@ -196,7 +197,12 @@ impl Coordinators {
         let is_intact = |key: PartitionKey, partition: &replication::Partition| {
             !partition.log().has_stale_producers() && !replicas.may_regain_records(key)
         };
-        for (key, partition) in replicas.leaders().filter(|(key, partition)| is_intact(*key, partition)) {
+        // A mirror's transactions belong to its source's coordinators.
+        let is_own =
+            |partition: &replication::Partition| matches!(partition.access(), Access::Writable | Access::Fenced);
+        for (key, partition) in
+            replicas.leaders().filter(|(key, partition)| is_own(partition) && is_intact(*key, partition))
+        {
             let leader_epoch = partition.leader_epoch();
             for (first_offset, id, entry) in partition.log().producers().open_transactions() {
                 let transaction = OpenTransaction {

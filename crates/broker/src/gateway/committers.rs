@@ -32,9 +32,9 @@ impl Gateway {
         }
     }
 
-    /// Returns false if the connection is known to be a consumer's. Otherwise the caller asks [`Gateway::is_reset`].
+    /// Returns false if the connection is known to be a consumer's, or if this node's mirror commits. Otherwise the caller asks [`Gateway::is_reset`].
     pub fn may_be_reset(&mut self, cx: &Context, group: &str) -> bool {
-        let Some(committer) = self.committer(cx) else { return true };
+        let Some(committer) = self.committer(cx) else { return cx.principal.is_some() };
         let group_hash = FxBuildHasher.hash_one(group) as u32;
         if group_hash != committer.group_hash {
             (committer.group_hash, committer.forward_commits) = (group_hash, 0);

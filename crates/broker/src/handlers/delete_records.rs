@@ -103,7 +103,7 @@ fn delete_records(
     }
     let (partition, config) = replicas.led(key).ok_or(ErrorCode::NotLeaderOrFollower)?;
     let policy = config.cleanup_policy;
-    if policy.compact && !policy.delete {
+    if (policy.compact && !policy.delete) || partition.access() != replication::Access::Writable {
         return Err(ErrorCode::PolicyViolation);
     }
     let high_watermark = partition.high_watermark();

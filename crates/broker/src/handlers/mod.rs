@@ -22,6 +22,7 @@ pub(crate) mod list_offsets;
 mod lists;
 pub(crate) mod load;
 pub(crate) mod metadata;
+pub(crate) mod mirrors;
 pub(crate) mod offset_fetch;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;

@@ -9,7 +9,7 @@ use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
 use protocol::wire::{DecodeError, Uuid};
 use protocol::{Offset, PartitionKey};
-use replication::{AppendRefused, Partition};
+use replication::{Access, AppendRefused, Partition};
 use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
 
@@ -319,6 +319,9 @@ fn guard_order(
         (ErrorCode::KafkaStorageError, Some(partition)) if is_of_new_producer(batch, partition) => {
             format!("{}-{} has no room for a producer's first batch", partition.topic, key.partition)
         }
+        (ErrorCode::LeaderNotAvailable, Some(partition)) if is_of_new_producer(batch, partition) => {
+            format!("a switchover delays a producer's first batch for {}-{}", partition.topic, key.partition)
+        }
         _ => return,
     };
     gateway.close_after_refusal(call.cx, reason, call.world.now);
@@ -428,6 +431,9 @@ fn append_produced(
     let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
     let len = prepared.iter().flatten().flatten().next().map_or(bytes.len(), Vec::len);
     let mut partition = replicas.writable(key, by_id, len, &call.world)?;
+    if partition.access() != Access::Writable {
+        return Err(AppendRejection::read_only(&partition, &bytes, &call.world));
+    }
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
     let (ids, limit) = (partition.log().producer_id_count(), || MemoryBudget::of(call.world.config).producers());

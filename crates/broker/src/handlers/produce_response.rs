@@ -6,9 +6,10 @@ use protocol::messages::produce_request::TopicProduceData;
 use protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse,
 };
-use protocol::records::ValidationError;
+use protocol::records::{BatchHeader, ValidationError};
 use protocol::wire::Uuid;
 use protocol::{Offset, PartitionKey};
+use replication::{Access, Partition};
 use storage::AppendInfo;
 
 use crate::gateway::{Gateway, Reply};
@@ -44,7 +45,28 @@ impl AppendRejection {
     }
 
     pub fn at_limit(limit: Limit) -> Self {
-        let (code, message) = (ErrorCode::ThrottlingQuotaExceeded, Some(limit.to_string()));
+        AppendRejection::with_message(ErrorCode::ThrottlingQuotaExceeded, limit.to_string())
+    }
+
+    /// A producer may wait for a switchover, which can be canceled. An open transaction would delay it, so its producer has to abort.
+    #[cold]
+    pub fn read_only(partition: &Partition, batch: &[u8], world: &World<'_>) -> Self {
+        let is_transactional = BatchHeader::parse(batch).is_ok_and(|header| header.is_transactional());
+        let (code, state) = match partition.access() {
+            Access::Fenced if is_transactional => (ErrorCode::PolicyViolation, "is moving it to another cluster"),
+            Access::Fenced => (ErrorCode::LeaderNotAvailable, "is moving it to another cluster"),
+            Access::Promoting => (ErrorCode::LeaderNotAvailable, "has not finished its failover"),
+            _ => (ErrorCode::PolicyViolation, "copies it from another cluster"),
+        };
+        let (topic, mirror) = (&partition.topic, world.image.mirrors.owner_of(partition.key).unwrap_or_default());
+        AppendRejection::with_message(
+            code,
+            format!("The topic {topic} is read-only, because the mirror {mirror} {state}."),
+        )
+    }
+
+    fn with_message(code: ErrorCode, message: String) -> Self {
+        let message = Some(message);
         AppendRejection {
             code,
             error: Some(ValidationError { code, message, faults: Vec::new(), is_request_level: true }),

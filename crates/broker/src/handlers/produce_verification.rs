@@ -46,6 +46,9 @@ pub(super) fn begin_verifications(
         }
         let memory = &replicas.producer_memory;
         let Some(mut partition) = replicas.visit(key) else { continue };
+        if partition.access() != replication::Access::Writable {
+            continue;
+        }
         let ids = partition.log().producer_id_count();
         // The append refuses this batch.
         if !memory.admits(ids, || MemoryBudget::of(call.world.config).producers())

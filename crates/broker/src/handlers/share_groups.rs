@@ -243,7 +243,11 @@ pub(crate) fn alter_offsets(
     match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
         Ok((shard, token)) => {
             shard.alter_share_offsets(&request, &may_read, &world, token);
-            coordinators.track_change(token, OffsetChange::of_share_group(&request.group_id, call.cx.requester_name()));
+            // A mirror's changes would evict those of operators.
+            if call.cx.principal.is_some() {
+                coordinators
+                    .track_change(token, OffsetChange::of_share_group(&request.group_id, call.cx.requester_name()));
+            }
         }
         Err(code) => return call.refuse_raw(body, code, error_message(code)),
     }

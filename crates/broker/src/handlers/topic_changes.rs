@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use ::metadata::controller::{Adoption, Controller};
 use metadata::ConfigResource;
+use metadata::mirror::{Command, Wire};
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use protocol::messages::create_topics_response::CreatableTopicResult;
@@ -23,6 +24,9 @@ const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 pub(crate) fn create_topics(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
     controller.decide(call, body, |controller, mut request: CreateTopicsRequest<'_>, Caller { rights, quota }| {
+        if Command::is_in(&request.unknown_tags) {
+            return super::mirrors::command(call, &request, controller);
+        }
         if let [topic] = &request.topics[..]
             && Adoption::is_requested(topic)
             && rights.is_super_user()

@@ -172,7 +172,7 @@ impl<P> Links<P> {
     }
 
     fn say(&mut self, (key, version): (ApiKey, i16), id: LinkId, request: &impl Message, effects: &mut Vec<Effect>) {
-        let bytes = encode_request(key, version, -1, Some(&self.client_id), request)
+        let bytes = encode_request(key, version, -1, self.by_id.get(&id).map(|link| &*link.client_id), request)
             .expect("names and passwords of a configuration fit their fields");
         effects.push(Effect::Send { link: id, frame: Frame { bytes, ..Frame::default() } });
     }

@@ -234,6 +234,28 @@ impl Node {
         }
     }
 
+    /// Zwirn's own requests travel in tagged fields of DescribeCluster.
+    fn describe_cluster(&mut self, cx: &Context, body: &[u8], now: Now) -> Handled {
+        let (call, replicas, gateway) = (call!(self, cx, now), &mut self.replicas, &mut self.gateway);
+        if load::requested(call, body).is_some() {
+            self.threads.iter_mut().for_each(|thread| gateway.collect_traffic(&mut thread.0.get_mut().traffic));
+            load::handle(call, body, &mut self.load, gateway, replicas, &self.coordinators, &self.remote_logs)
+        } else if let Some(group) = share_fetch::requested_report(call, body) {
+            share_fetch::report(call, &group, &self.shares, replicas)
+        } else if let Some(tag) = disasters::requested(call, body) {
+            Ok(disasters::handle(call, tag, &self.quorum, replicas))
+        } else if let Some(query) = mirrors::requested(call, body) {
+            Ok(mirrors::query(call, &query, &mut self.mirrors, replicas))
+        } else if let Some(reply) = quarantine::handle(call, body, replicas)? {
+            Ok(reply)
+        } else if let Some(reply) = digest::handle(call, body, replicas)? {
+            Ok(reply)
+        } else {
+            let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
+            describe_cluster::handle(call, body, &self.gateway, &self.quorum, recording, &mut self.rng)
+        }
+    }
+
     fn route_locally(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
         let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
         let (replicas, gateway, holds, rng) = (&mut self.replicas, &mut self.gateway, &mut self.holds, &mut self.rng);
@@ -248,25 +270,8 @@ impl Node {
             ApiKey::Metadata => {
                 metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng, holds)
             }
-            ApiKey::DescribeCluster if load::requested(call, body).is_some() => {
-                self.threads.iter_mut().for_each(|thread| gateway.collect_traffic(&mut thread.0.get_mut().traffic));
-                load::handle(call, body, &mut self.load, gateway, replicas, &self.coordinators, &self.remote_logs)
-            }
-            ApiKey::DescribeCluster if let Some(group) = share_fetch::requested_report(call, body) => {
-                share_fetch::report(call, &group, &self.shares, replicas)
-            }
-            ApiKey::DescribeCluster if let Some(tag) = disasters::requested(call, body) => {
-                Ok(disasters::handle(call, tag, &self.quorum, replicas))
-            }
+            ApiKey::DescribeCluster => self.describe_cluster(cx, body, now),
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
-            ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
-                Some(reply) => Ok(reply),
-                None if let Some(reply) = digest::handle(call, body, replicas)? => Ok(reply),
-                None => {
-                    let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
-                    describe_cluster::handle(call, body, &self.gateway, &self.quorum, recording, rng)
-                }
-            },
             ApiKey::ListTransactions => match transactions::list_transactions(call, body, &self.coordinators, gateway)?
             {
                 Ok(reply) => Ok(reply),

@@ -91,6 +91,7 @@ use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
 use crate::long_responses::LongResponses;
+use crate::mirrors::Mirrors;
 use crate::pattern_queue::PatternQueue;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
@@ -125,8 +126,6 @@ pub struct Node {
     cluster_id: String,
     image: MetadataImage,
     delta: MetadataDelta,
-    /// Committed records wait for the next turn.
-    is_replay_due: bool,
 
     gateway: Gateway,
     links: Mutex<Links<Pending>>,
@@ -141,6 +140,7 @@ pub struct Node {
     coordinators: Coordinators,
     shares: SharePartitions,
     remote_logs: RemoteLogs,
+    mirrors: Mirrors,
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
     long_responses: LongResponses,
@@ -313,9 +313,8 @@ impl Node {
         }
     }
 
-    /// Whether the node fetches from a partition's leader over this link.
-    pub fn follows_by(&self, link: LinkId) -> bool {
-        matches!(self.links.lock().purpose(link), Some(Purpose::Replication(_)))
+    pub fn link_purpose(&self, link: LinkId) -> Option<Purpose> {
+        self.links.lock().purpose(link)
     }
 
     pub fn link_up(&mut self, link: LinkId, _now: Now) {
@@ -385,6 +384,7 @@ impl Node {
             busy |= self.drain_loopback(now);
             busy |= self.drive_broker(now);
             busy |= self.remote_logs.next_deadline() <= now.mono_ms && self.drive_remote_logs(now);
+            busy |= self.mirrors.next_deadline() <= now.mono_ms && self.drive_mirrors(now);
             busy |= self.shares.is_active() && self.drive_shares(now);
             busy |= self.drive_coordinators(now);
             busy |= self.drive_forwarder(now);
@@ -405,6 +405,7 @@ impl Node {
     fn drain_contacts(&mut self, now: Now) {
         while let Some((peer, contact)) = self.links.get_mut().next_contact() {
             match (contact, peer.purpose) {
+                (_, purpose) if purpose.is_of_other_cluster() => self.mirrors.on_contact(&peer, contact),
                 (Contact::Lost, Purpose::Probe) => self.peers.on_link_lost(&peer, now),
                 // The controller may consider a broker dead once it has lost its connection.
                 (Contact::Lost, Purpose::Control) => {
@@ -438,7 +439,7 @@ impl Node {
     }
 
     fn components_deadline(&self) -> i64 {
-        if self.is_replay_due {
+        if self.quorum.is_replay_due {
             return i64::MIN;
         }
         let mut at = self
@@ -448,7 +449,7 @@ impl Node {
             .min(self.quorum.raft().next_deadline())
             .min(self.forwarder.next_deadline());
         at = at.min(self.controller.next_deadline());
-        at = at.min(self.registration.next_deadline());
+        at = at.min(self.registration.next_deadline()).min(self.mirrors.next_deadline());
         at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
         at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());

@@ -24,6 +24,7 @@ use crate::effect::ListenerKind;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId, Reply};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
+use crate::mirrors::ResponseSlot;
 use crate::replicas::parse_repair_response;
 use crate::{peers, registration, remote_logs, replicas};
 
@@ -54,6 +55,7 @@ pub(super) enum Pending {
     /// A share partition waits with the operation that has this id.
     DeadLetters(u64),
     RemoteLogs(remote_logs::Request),
+    Mirrors(ResponseSlot),
     Peer(peers::Question),
     /// `/can-stop` asks whether this broker answers.
     StopCheck(NodeId),
@@ -79,6 +81,7 @@ pub(super) enum ControllerRequest {
     /// Held requests need to know whether this broker's metadata are current.
     MetadataBarrier,
     Forward(Box<Forward>),
+    Mirrors(ResponseSlot),
 }
 
 /// The node's requests to itself.
@@ -97,14 +100,6 @@ impl Loopback {
     }
 }
 
-/// Version 15 has topic ids and the replica's broker epoch. Every KRaft broker supports it.
-pub(super) fn replica_fetch(
-    request: protocol::messages::FetchRequest<'static>,
-    image: &metadata::MetadataImage,
-) -> Outgoing {
-    Outgoing::within((15, image.metadata_version().replica_fetch().max(15)), request)
-}
-
 impl Node {
     /// The request may fail before this returns.
     pub(super) fn send_to_controller(&mut self, purpose: ControllerRequest, request: Outgoing, now: Now) {
@@ -113,7 +108,8 @@ impl Node {
             ApiKey::BrokerHeartbeat => self.config.broker_heartbeat_interval_ms.max(HEARTBEAT_TIMEOUT_MIN_MS),
             _ => self.config.controller_socket_timeout_ms,
         };
-        let link = if request.key == ApiKey::Envelope { Purpose::Forwarding } else { Purpose::Control };
+        let is_large = request.key == ApiKey::Envelope || matches!(purpose, ControllerRequest::Mirrors(_));
+        let link = if is_large { Purpose::Forwarding } else { Purpose::Control };
         if self.controller.is_active() {
             self.send_to_self(Pending::Controller(purpose), request, now);
         } else if let Some(peer) = self.controller_peer(link) {
@@ -268,6 +264,7 @@ impl Node {
                 self.shares.on_dead_letters_produced(id, Some((version, body)), &world!(self, now))
             }
             Pending::RemoteLogs(of) => self.remote_logs.on_response(of, Some((version, body)), &world!(self, now)),
+            Pending::Mirrors(slot) => self.mirrors.on_response(slot, Some((version, body))),
             Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
         }
     }
@@ -288,6 +285,7 @@ impl Node {
             Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),
             Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
             Pending::RemoteLogs(of) => self.remote_logs.on_response(of, None, &world!(self, now)),
+            Pending::Mirrors(slot) => self.mirrors.on_response(slot, None),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }
     }
@@ -322,6 +320,7 @@ impl Node {
                 self.holds.on_barrier_response(response.as_ref().ok(), now);
                 response.map(drop)
             }
+            ControllerRequest::Mirrors(slot) => return self.mirrors.on_response(slot, Some((version, body))),
             ControllerRequest::Forward(forward) => self.forwarder.on_envelope_response(forward, body, world),
         };
         if let Err(error) = result {
@@ -346,6 +345,7 @@ impl Node {
             // The check times out by itself.
             ControllerRequest::DescribeQuorum => {}
             ControllerRequest::MetadataBarrier => self.holds.on_barrier_response(None, now),
+            ControllerRequest::Mirrors(slot) => self.mirrors.on_response(slot, None),
             ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
         }
     }

@@ -6,7 +6,7 @@ use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId};
 
 use super::Node;
-use super::outbound::{ControllerRequest, Pending, replica_fetch};
+use super::outbound::{ControllerRequest, Pending};
 use super::thread::Deferred;
 use super::work::Task;
 use crate::controller::{self, Liveness};
@@ -17,11 +17,13 @@ use crate::handlers::{digest, disasters, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::pattern_queue::PatternQuery;
 use crate::registration::lifecycle::Due;
-use crate::replicas::{self, PeerRequest, Reader};
-use crate::{forwarding, peers, quorum, registration};
+use crate::replicas::{self, PeerRequest, Reader, replica_fetch};
+use crate::{forwarding, mirrors, peers, quorum, registration};
 
 /// A request that checks whether another node is alive closes its link after this time, so the next one tries a new connection.
 const PEER_TIMEOUT_MS: i64 = 5_000;
+/// A mirror tries another broker of its source after this time.
+const SOURCE_TIMEOUT_MS: i64 = 10_000;
 
 impl Node {
     /// Runs the broker's due registration and replica work, and returns whether there was any.
@@ -83,12 +85,14 @@ impl Node {
                     wait.reply.respond(&FetchResponse { error_code, session_id, ..Default::default() }),
                 );
             }
-            replicas::Outcome::Read(Reader::Offsets { cx, body }, results) => {
-                self.resume_list_offsets(&cx, &body, results, now)
-            }
-            replicas::Outcome::Read(Reader::Shard(key), results) => self.coordinators.on_read(key, results),
-            replicas::Outcome::Read(Reader::SharePartition(id), results) => {
-                self.shares.on_read(id, results, &world!(self, now))
+            replicas::Outcome::Read(reader, results) => match reader {
+                Reader::Offsets { cx, body } => self.resume_list_offsets(&cx, &body, results, now),
+                Reader::Shard(key) => self.coordinators.on_read(key, results),
+                Reader::SharePartition(id) => self.shares.on_read(id, results, &world!(self, now)),
+                Reader::Mirror(key) => self.mirrors.on_last_batch_read(key, results, &world!(self, now)),
+            },
+            replicas::Outcome::SourceHalted(key, halt) => {
+                self.mirrors.on_halt(key, halt, &mut self.replicas, &world!(self, now))
             }
             replicas::Outcome::RemoteRepair(id, fetch) => self.remote_logs.begin_repair(id, fetch, &world!(self, now)),
             replicas::Outcome::RemoteRead(read) => {
@@ -137,11 +141,11 @@ impl Node {
         match ask {
             PeerRequest::Fetch { fetcher, peer, request } => {
                 let pending = (Pending::Fetch(fetcher), timeout_ms);
-                self.links.get_mut().request(&peer, replica_fetch(request, &self.image), pending, now, effects);
+                self.links.get_mut().request(&peer, request, pending, now, effects);
             }
             PeerRequest::WakeUpFetch { peer, request } => {
                 let pending = (Pending::Ignored, timeout_ms);
-                self.links.get_mut().request(&peer, replica_fetch(request, &self.image), pending, now, effects);
+                self.links.get_mut().request(&peer, request, pending, now, effects);
             }
             PeerRequest::Probe { probe, peer, request } => {
                 let pending = (Pending::Probe(probe), replicas::LEADER_CHECK_MS);
@@ -171,6 +175,34 @@ impl Node {
                 self.send_to_controller(ControllerRequest::AssignDirectories(asked), Outgoing::new(request), now);
             }
         }
+    }
+
+    /// Returns true, because a step may have changed a log or a fetcher.
+    pub(super) fn drive_mirrors(&mut self, now: Now) -> bool {
+        use mirrors::{Outcome, Target};
+        for outcome in self.mirrors.drive(&mut self.replicas, &world!(self, now)) {
+            match outcome {
+                Outcome::Ask(Target::Source(peer), request, slot) => {
+                    let pending = (Pending::Mirrors(slot), SOURCE_TIMEOUT_MS);
+                    self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
+                }
+                Outcome::Ask(Target::Broker(id), request, slot) => {
+                    self.ask_broker(id, Purpose::Mirrors, request, (Pending::Mirrors(slot), PEER_TIMEOUT_MS), now)
+                }
+                Outcome::Ask(Target::Controller, request, slot) => {
+                    self.send_to_controller(ControllerRequest::Mirrors(slot), request, now)
+                }
+                Outcome::CloseLinks(name) => {
+                    self.links.get_mut().close_if(|peer| peer.listener == name, self.effects.get_mut())
+                }
+                Outcome::CreateOffsetsTopic => {
+                    self.topic_creation.request(vec![coordinator::OFFSETS_TOPIC.to_owned()], &self.config);
+                    self.send_topic_creations(now);
+                }
+            }
+        }
+        self.settle_outcomes(now);
+        true
     }
 
     /// Returns whether there was any work.

@@ -21,14 +21,14 @@ impl Node {
     /// apply it at the same time, instead of afterwards.
     pub(super) fn on_committed(&mut self, now: Now) {
         let unapplied = self.quorum.raft().high_watermark().unwrap_or(Offset::ZERO) - self.quorum.applied();
-        self.is_replay_due = true;
+        self.quorum.is_replay_due = true;
         if unapplied < LARGE_COMMIT_RECORDS || !self.controller.is_active() {
             self.replay_if_due(now);
         }
     }
 
     pub(super) fn replay_if_due(&mut self, now: Now) {
-        if !std::mem::take(&mut self.is_replay_due) {
+        if !std::mem::take(&mut self.quorum.is_replay_due) {
             return;
         }
         match self.quorum.replay(&mut self.image, &mut self.delta, now) {
@@ -112,7 +112,7 @@ impl Node {
     }
 
     fn apply_delta(&mut self, delta: &MetadataDelta, now: Now) {
-        if self.concerns_settings(delta) {
+        if self.concerns_settings(delta) || delta.mirrors_changed {
             self.follow_settings();
         }
         if delta.acls_changed && self.config.authorizer.is_some() {
@@ -128,6 +128,7 @@ impl Node {
         self.replicas.apply_configs(delta, self.concerns_settings(delta), &world!(self, now));
         self.replicas.apply_brokers(delta);
         self.remote_logs.apply_delta(delta, &self.replicas, &world!(self, now));
+        self.mirrors.apply_delta(delta, &mut self.replicas, &world!(self, now));
         self.shares.apply_delta(delta, &world!(self, now));
         if delta.features_changed || delta.brokers.contains(&self.config.node_id) {
             self.registration.check_broker(&self.replicas, &world!(self, now));
@@ -163,7 +164,7 @@ impl Node {
     /// Applies the dynamic settings that have been replayed so far, so that new replicas already use them.
     pub(super) fn follow_settings(&mut self) {
         let dynamic = settings::dynamic_configs(&self.image, &self.config);
-        let config = Arc::new(self.file_config.with_dynamic(dynamic));
+        let config = Arc::new(self.file_config.with_dynamic(dynamic).with_mirrors(&self.image.mirrors));
         let before = std::mem::replace(&mut self.config, config);
         self.links.get_mut().set_logins(&self.config);
         if self.replicas.is_published() && before.cordoned_log_dirs != self.config.cordoned_log_dirs {

@@ -124,7 +124,7 @@ impl Node {
             deferred: Queue::default(),
             shutdown: Shutdown::No,
             has_failed: false,
-            is_replay_due: false,
+            mirrors: Default::default(),
             cluster_id,
             file_config: config.clone(),
             config,

@@ -12,7 +12,7 @@ use protocol::time::Now;
 use storage::{OwnedPayload, Payload, WriteOutput};
 
 use super::Node;
-use super::outbound::{Pending, replica_fetch};
+use super::outbound::Pending;
 use crate::effect::{ConnId, Job, LinkId, Output, Owner, Work, WorkId, WriteId};
 use crate::gateway::{Context, Head, Inspection, Reply, ReplyTo, Verdict};
 use crate::handlers::produce::{Obstacle, Progress};
@@ -248,8 +248,7 @@ impl<'a> NodeThread<'a> {
             Outcome::Send(PeerRequest::Fetch { fetcher, peer, request }) => {
                 let pending = (Pending::Fetch(fetcher), node.config.replica_socket_timeout_ms);
                 let mut links = node.links.lock();
-                let due_ms =
-                    links.request(&peer, replica_fetch(request, &node.image), pending, now, &mut self.state.effects);
+                let due_ms = links.request(&peer, request, pending, now, &mut self.state.effects);
                 node.schedule.add_deadline(due_ms);
                 self.emit_effects();
             }

@@ -84,6 +84,7 @@ impl Peers {
                 | Purpose::Comparison
                 | Purpose::StopCheck
                 | Purpose::RemoteLogs
+                | Purpose::Mirrors
         ) {
             return;
         }
@@ -166,6 +167,8 @@ fn report_failure(
         Purpose::Quorum | Purpose::Control | Purpose::Forwarding | Purpose::Access => {
             tracing::warn!(voter = voter.map(|id| id.0), address, for_ms, "a controller cannot be reached: {why}");
         }
+        // A mirror reports on its source itself.
+        Purpose::Source | Purpose::SourceFetch(_) => {}
         Purpose::Replication(_) => {
             tracing::warn!(
                 leader = broker.map(|id| id.0),
@@ -182,6 +185,7 @@ fn report_failure(
         | Purpose::Comparison
         | Purpose::StopCheck
         | Purpose::RemoteLogs
+        | Purpose::Mirrors
         | Purpose::ShareState => {
             tracing::warn!(
                 broker = broker.map(|id| id.0),

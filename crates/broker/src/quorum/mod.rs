@@ -47,6 +47,8 @@ pub(crate) enum FlushOf {
 pub(crate) struct MetadataQuorum {
     raft: Quorum,
     replay: Replay,
+    /// Committed records wait for the next turn.
+    pub is_replay_due: bool,
     /// The pending actions for [`MetadataQuorum::take_outcomes`].
     outcomes: Vec<Outcome>,
     /// The destinations of the requests in flight.
@@ -72,6 +74,7 @@ impl MetadataQuorum {
             requests: BTreeMap::new(),
             fetches: BTreeMap::new(),
             voter_changes: BTreeMap::new(),
+            is_replay_due: false,
             token_next: 0,
             answers: Vec::new(),
             latencies: Latencies::default(),

@@ -132,6 +132,7 @@ fn config_change(record: &ConfigRecord<'_>, old: Option<String>, image: &Metadat
         (record.resource_name.to_string(), &*record.name, record.value.as_deref().map(str::to_owned));
     let (topic, broker) = match record.resource_type {
         ConfigResource::TOPIC => (name, String::new()),
+        ConfigResource::BROKER if key.starts_with(metadata::mirror::KEY_PREFIX) => return None,
         // The first controller of a cluster writes this default by itself (KIP-966).
         ConfigResource::BROKER if key == MIN_INSYNC_REPLICAS && old.is_none() && image.brokers.is_empty() => {
             return None;

@@ -30,10 +30,11 @@ macro_rules! listeners_and_features {
             security_protocol: endpoint.security_protocol,
             ..Default::default()
         });
-        let features = metadata::features::SUPPORTED.iter().map(|feature| Feature {
-            name: feature.name.into(),
-            min_supported_version: feature.min,
-            max_supported_version: feature.max,
+        let supported = metadata::features::SUPPORTED.iter().map(|feature| (feature.name, feature.min, feature.max));
+        let features = supported.chain([(metadata::mirror::FEATURE, 0, 0)]).map(|(name, min, max)| Feature {
+            name: name.into(),
+            min_supported_version: min,
+            max_supported_version: max,
             ..Default::default()
         });
         (listeners.collect(), features.collect())

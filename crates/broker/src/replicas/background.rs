@@ -164,11 +164,14 @@ impl Replicas {
         self.check_damage(key, world);
     }
 
-    /// A follower that has lost its remote head takes the rest of its leader's log start.
+    /// A follower that has lost its remote head takes the rest of its leader's log start, and a mirror takes its source's.
     pub fn follow_log_start(&mut self, key: PartitionKey, world: &World<'_>) {
-        let follower = self.table.partition_mut(key).filter(|partition| partition.followed_leader().is_some());
+        let follower = self.table.partition_mut(key).filter(|partition| partition.upstream().is_some());
         match follower.map_or(Ok(false), |partition| partition.follow_log_start(world.now)) {
-            Ok(true) => self.on_log_start_moved(key, world.now),
+            Ok(true) => {
+                self.purgatory.touch(key);
+                self.on_log_start_moved(key, world.now);
+            }
             Ok(false) => {}
             Err(error) => self.storage_failed(error, world),
         }

@@ -77,8 +77,9 @@ pub(crate) use fetch::reading::PartitionRead;
 pub(crate) use fetch::sessions::{FetchSource, Sessions};
 pub(crate) use following::fetchers::FetcherId;
 pub(crate) use following::responses::{leader_start, log_start_tags};
+pub(crate) use following::sources::SourceRoute;
 pub(crate) use leading::handover::{HoldReason, LEADER_CHECK_MS, Probe};
-pub(crate) use outcome::{Outcome, PeerRequest};
+pub(crate) use outcome::{Outcome, PeerRequest, replica_fetch};
 pub(crate) use purgatory::{
     AwaitedOffset, DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait, ResponsePosition,
 };

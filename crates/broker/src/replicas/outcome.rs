@@ -17,7 +17,7 @@ use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use super::{FlushOf, Task};
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};
-use crate::links::{Peer, Purpose};
+use crate::links::{Outgoing, Peer, Purpose};
 use crate::world::World;
 
 /// A request to another node.
@@ -25,12 +25,12 @@ pub(crate) enum PeerRequest {
     Fetch {
         fetcher: super::FetcherId,
         peer: Peer,
-        request: FetchRequest<'static>,
+        request: Outgoing,
     },
     /// A request that makes the leader answer the pending fetch. Its own response is ignored.
     WakeUpFetch {
         peer: Peer,
-        request: FetchRequest<'static>,
+        request: Outgoing,
     },
     Probe {
         probe: Box<Probe>,
@@ -83,6 +83,8 @@ pub(crate) enum Outcome {
     MovedToRemote(PartitionKey),
     /// The leader's log start has passed remote records of this follower.
     LogStartHeld(PartitionKey),
+    /// The leader of a mirror cannot go on fetching from its source.
+    SourceHalted(PartitionKey, replication::Halt),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Strays(ReplyTo, std::io::Result<Vec<chronicle::disasters::StrayInfo>>),
@@ -133,6 +135,11 @@ impl Outcome {
     pub(super) fn flush(of: FlushOf, work: FlushWork) -> Outcome {
         Outcome::Run(Task::Flush(of), Job::Flush(work))
     }
+}
+
+/// Version 15 has topic ids and the replica's broker epoch. Every KRaft broker supports it.
+pub(crate) fn replica_fetch(request: FetchRequest<'static>, image: &metadata::MetadataImage) -> Outgoing {
+    Outgoing::within((15, image.metadata_version().replica_fetch().max(15)), request)
 }
 
 /// Returns the address of a broker's inter-broker listener.

@@ -210,7 +210,7 @@ fn parse_address(entry: &str) -> Option<(String, Option<String>, u16)> {
 }
 
 /// `host:port`, `[v6]:port`, and, as Kafka allows it, `v6:port` without brackets.
-pub(super) fn split_host_port(address: &str) -> Option<(&str, u16)> {
+pub(crate) fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     let is_host = host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-%._:".contains(&b));

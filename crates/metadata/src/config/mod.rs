@@ -6,6 +6,7 @@
 mod authorizer;
 mod broker_keys;
 mod classes;
+mod client;
 mod describe;
 mod dynamic;
 mod dynamic_listeners;
@@ -33,6 +34,7 @@ mod validate;
 
 pub use broker_keys::{Settings, TAKEOVER_LOSSES};
 pub use classes::{ForeignClass, foreign_classes};
+pub use client::{client_login, client_protocol};
 pub(crate) use describe::is_sensitive_broker_key;
 pub use describe::{ConfigEntry, ConfigSource, ConfigSynonym, describe_broker_configs, describe_broker_defaults};
 pub use describe::{describe_topic_configs, visible_broker_value};
@@ -43,6 +45,7 @@ pub use keys::{
     ConfigKey, ConfigType, DefaultValue, Effect, Update, Valid, broker_key, broker_keys, group_key, group_keys,
 };
 pub use keys::{nearest_broker_key, nearest_key, topic_key, topic_keys};
+pub(crate) use listeners::split_host_port;
 pub use listeners::{Listener, ListenerLimits, SecurityProtocol};
 pub use node::{ConfigError, NodeConfig, RACK_AWARE_SELECTOR, Roles, Warning};
 pub use offset_reset::{OffsetReset, parse_duration_ms};

@@ -64,7 +64,7 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, config: &NodeConfig, problems:
     tls
 }
 
-fn read_listener(
+pub(super) fn read_listener(
     name: &str,
     protocol: SecurityProtocol,
     values: &BTreeMap<&str, &str>,

@@ -84,7 +84,7 @@ fn result_of(result: Result<(), ApiError>) -> AclCreationResult<'static> {
 
 /// DIFFERS: Kafka fails a whole CreateAcls request with UNKNOWN_SERVER_ERROR if a field of one ACL is ANY. Zwirn
 /// rejects only that ACL, with INVALID_REQUEST.
-fn acl_of(wanted: &AclCreation<'_>, level: MetadataVersion) -> Result<Acl, ApiError> {
+pub(super) fn acl_of(wanted: &AclCreation<'_>, level: MetadataVersion) -> Result<Acl, ApiError> {
     let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidRequest, why));
     let name = wanted.resource_name.as_ref();
     if wanted.resource_type == ResourceType::Cluster as i8 && name != CLUSTER_NAME {

@@ -137,6 +137,12 @@ impl Controller {
         if range(METADATA_VERSION).is_none() {
             return Err(ApiError::new(ErrorCode::InvalidRegistration, "the features do not contain metadata.version"));
         }
+        if range(crate::mirror::FEATURE).is_none()
+            && let Some(mirror) = self.image.mirrors.any_active()
+        {
+            let why = format!("the broker would accept writes to the read-only topics of the mirror {mirror}");
+            return Err(ApiError::new(ErrorCode::UnsupportedVersion, why));
+        }
         let finalized = |name: &str| match name {
             KRAFT_VERSION => self.settings.kraft_version,
             _ => self.image.features.get(name).copied().unwrap_or(0),

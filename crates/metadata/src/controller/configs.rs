@@ -16,6 +16,7 @@ use super::{
 };
 use crate::config::{self, DynamicConfigs};
 use crate::image::{ConfigResource, MetadataImage, RESTORE_KEY};
+use crate::mirror::KEY_PREFIX;
 
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 const VALUE_CHARS_MAX: usize = i16::MAX as usize;
@@ -121,6 +122,9 @@ impl Controller {
         let mut wanted: BTreeMap<String, Option<String>> = BTreeMap::new();
         for (name, value) in changes {
             match &value {
+                _ if target.kind == BROKER && name.starts_with(KEY_PREFIX) && !after.contains_key(&name) => {
+                    return invalid(format!("only `zwirn mirror` changes {name}"));
+                }
                 Some(value) if name == RESTORE_KEY && after.get(&name) != Some(value) => {
                     return invalid(format!("only `zwirn metadata restore` sets {name}"));
                 }
@@ -279,6 +283,11 @@ impl Controller {
             let why = format!(
                 "The brokers need all of {topic} on their disks, so it cannot have remote.storage.enable=true."
             );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, why));
+        }
+        let mirror = self.image.topic_ids.get(topic).and_then(|id| self.image.mirrors.owner_of_topic(*id));
+        if let Some(mirror) = mirror.filter(|_| is_on(configs) && !before.is_some_and(is_on)) {
+            let why = format!("{topic} cannot be tiered while it belongs to the mirror {mirror}.");
             return Err(ApiError::new(ErrorCode::InvalidConfig, why));
         }
         // DIFFERS: Kafka lets a user compact the index of remote storage, whose records have no keys. Zwirn refuses that.

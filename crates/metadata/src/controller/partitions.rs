@@ -177,6 +177,10 @@ impl Controller {
             );
             return Err(ApiError::new(ErrorCode::InvalidTopicException, why));
         }
+        if let Some(mirror) = self.image.mirrors.owner_of_topic(id) {
+            let why = format!("The topic {} is read-only, because it belongs to the mirror {mirror}.", topic.name);
+            return Err(ApiError::new(ErrorCode::PolicyViolation, why));
+        }
         self.refuse_during_restore()?;
         let additional = count - existing;
         let factor = topic.partitions.values().next().map_or(1, |p| p.replicas.len());

@@ -132,7 +132,7 @@ impl Acceptor {
             Err(error) => return tracing::error!(%peer, listener = listener.name, error, "connection refused"),
         };
         let token = cx.node.shared().new_token();
-        let prepared = sockets::configure(&stream, &self.config, false).and_then(|()| cx.register(&mut stream, token));
+        let prepared = sockets::configure(&stream, &self.config, None).and_then(|()| cx.register(&mut stream, token));
         if let Err(error) = prepared {
             return tracing::debug!(%peer, %error, "the connection broke right after it was accepted");
         }

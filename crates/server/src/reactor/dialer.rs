@@ -17,6 +17,9 @@ use crate::frame::Limit;
 use crate::workers::{Job, Workers};
 use crate::{clock, sockets};
 
+/// A mirror's source does not know this node's limits. This is Kafka's default limit of a request.
+const SOURCE_FRAME_BYTES: usize = 100 << 20;
+
 #[derive(Default)]
 pub struct Dialer {
     dials: Dials,
@@ -72,8 +75,11 @@ impl Dialer {
                 // A fetch response has at least one batch, which can be as large as the request that brought it.
                 let config = cx.node.config();
                 let sizes = [config.socket_request_max_bytes, config.replica_fetch_response_max_bytes];
-                let bytes = sizes.iter().map(|bytes| bytes.unsigned_abs() as usize).sum();
-                let frame_max = Limit(bytes, "socket.request.max.bytes plus replica.fetch.response.max.bytes");
+                let bytes: usize = sizes.iter().map(|bytes| bytes.unsigned_abs() as usize).sum();
+                let frame_max = match cx.node.link_purpose(link).is_some_and(|of| of.is_of_other_cluster()) {
+                    true => Limit(bytes.max(SOURCE_FRAME_BYTES), "the limit of a mirror's responses"),
+                    false => Limit(bytes, "socket.request.max.bytes plus replica.fetch.response.max.bytes"),
+                };
                 cx.channels.insert(token, Channel::new(stream, purpose, frame_max, clock::mono_ms()));
                 cx.node.shared().links.insert(link, token);
             }
@@ -98,7 +104,7 @@ impl Dialer {
             Some(Ok(())) => {
                 let config = cx.node.config();
                 // The socket works even if its options cannot be set.
-                let _ = sockets::configure(&channel.stream, config, cx.node.follows_by(id));
+                let _ = sockets::configure(&channel.stream, config, cx.node.link_purpose(id));
                 let has_tls =
                     |listener: &str| config.protocols.get(listener).is_some_and(|protocol| protocol.has_tls());
                 match self.dials.target(id) {

@@ -50,6 +50,8 @@ pub(crate) enum Reader {
     Shard(PartitionKey),
     /// A share partition waits with the operation that has this id.
     SharePartition(u64),
+    /// A mirror needs the last batch of this partition.
+    Mirror(PartitionKey),
 }
 
 /// A client's reads are canceled when their owner goes away.

@@ -245,7 +245,20 @@ impl Replicas {
     }
 
     pub fn on_fetch_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
-        self.fetchers.on_failure(id, failure, world);
+        self.fetchers.on_failure(id, failure, world, &mut self.outcomes);
+    }
+
+    pub fn attach_source(&mut self, key: PartitionKey, route: super::SourceRoute, fetch: replication::SourceFetch) {
+        self.fetchers.attach_source(key, route, fetch, &mut self.table);
+    }
+
+    pub fn detach_source(&mut self, key: PartitionKey) {
+        self.fetchers.detach_source(key, &mut self.table);
+    }
+
+    /// Returns the high watermark of a source that has confirmed the local log, and when it has last answered.
+    pub fn source_answer(&self, key: PartitionKey) -> Option<(protocol::Offset, i64)> {
+        self.fetchers.source_answer(key, &self.table)
     }
 
     pub fn on_offsets_answer(

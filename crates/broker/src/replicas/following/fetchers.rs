@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 
 use locks::{Guard, Mutex};
 use metadata::config::NodeConfig;
-use protocol::{NodeId, PartitionKey};
-use replication::{FetchPosition, Fetcher, Limits, Partition};
+use protocol::error::ErrorCode;
+use protocol::{NodeId, Offset, PartitionKey};
+use replication::{Fetcher, Halt, Limits, Partition, SourceFetch};
 
+use super::sources::{AHEAD_BACKOFF_MS, SourceBroker, SourceBrokers, SourceRoute, is_source};
 use crate::limits::fetchers_per_leader;
 use crate::links::{Failure, Peer, Purpose};
-use crate::replicas::outcome::broker_peer;
+use crate::replicas::outcome::{broker_peer, replica_fetch};
 use crate::replicas::pacing::Pacer;
 use crate::replicas::throttles::{RECHECK_MS, Throttles};
 use crate::replicas::{Outcome, PeerRequest, ReplicaTable, World};
@@ -56,6 +58,7 @@ pub(in crate::replicas) struct Fetchers {
     /// After a change of `per_leader`, a partition stays with its old fetcher until the fetch in flight has ended. Otherwise the
     /// leader could get its positions in the wrong order over two links, and keep the older one.
     moving: BTreeMap<PartitionKey, FetcherId>,
+    sources: SourceBrokers,
 }
 
 impl Fetchers {
@@ -65,6 +68,7 @@ impl Fetchers {
             per_leader: fetchers_per_leader(config),
             all: BTreeMap::new(),
             moving: BTreeMap::new(),
+            sources: SourceBrokers::default(),
         }
     }
 
@@ -135,14 +139,49 @@ impl Fetchers {
 
     /// Adds a follower to its fetcher or removes it, as its availability requires.
     pub fn sync(&mut self, key: PartitionKey, table: &ReplicaTable) {
-        let Some(leader) = table.partition(key).and_then(|partition| partition.followed_leader()) else { return };
+        let Some(leader) = table.partition(key).and_then(|partition| partition.upstream()) else { return };
         if table.may_fetch(key) { self.add(leader, key) } else { self.remove(leader, key) }
+    }
+
+    /// Lets the leader of a mirror fetch.
+    pub fn attach_source(
+        &mut self,
+        key: PartitionKey,
+        route: SourceRoute,
+        fetch: SourceFetch,
+        table: &mut ReplicaTable,
+    ) {
+        self.detach_source(key, table);
+        let Some(partition) = table.partition_mut(key) else { return };
+        let broker = self.sources.add(route, key.topic_id, &partition.topic);
+        partition.replace_source(Some(Box::new(SourceFetch { broker, ..fetch })));
+        self.sync(key, table);
+        self.fetcher_of(broker, key).into_iter().for_each(Fetcher::renew_session);
+    }
+
+    pub fn detach_source(&mut self, key: PartitionKey, table: &mut ReplicaTable) {
+        if let Some(fetch) = table.partition_mut(key).and_then(|partition| partition.replace_source(None)) {
+            self.remove(fetch.broker, key);
+        }
+    }
+
+    #[inline]
+    pub(super) fn source(&self, id: FetcherId) -> Option<&SourceBroker> {
+        self.sources.get(id.leader)
+    }
+
+    pub fn source_answer(&self, key: PartitionKey, table: &ReplicaTable) -> Option<(Offset, i64)> {
+        let answer =
+            |fetch: &SourceFetch| Some((fetch.broker, fetch.last_answer.filter(|_| fetch.unconfirmed.is_none())?));
+        let (broker, (end, ms)) = table.partition(key)?.source().and_then(answer)?;
+        let of_session = self.lock(self.id_of(broker, key)).and_then(|fetcher| fetcher.answered_ms(key));
+        Some((end, of_session.map_or(ms, |session_ms| ms.max(session_ms))))
     }
 
     /// Returns a follower's fetcher if the follower can acknowledge all that it has, and so may fetch again.
     #[inline]
     pub fn waiting_for(&self, partition: &Partition) -> Option<FetcherId> {
-        let leader = partition.followed_leader()?;
+        let leader = partition.upstream()?;
         (partition.log().ackable_end() == partition.log().end_offset()).then(|| self.id_of(leader, partition.key))
     }
 
@@ -195,7 +234,7 @@ impl Fetchers {
         }
         for (id, fetcher) in &mut self.all {
             if fetcher.get_mut().next_deadline() <= world.now.mono_ms {
-                send_fetch(*id, fetcher.get_mut(), limits, world, outcomes);
+                send_fetch(*id, fetcher.get_mut(), self.sources.get(id.leader), limits, world, outcomes);
             }
         }
     }
@@ -215,12 +254,12 @@ impl Fetchers {
             if fetcher.is_in_flight() || !self.moving.is_empty() {
                 return None;
             }
-            send_fetch(id, &mut fetcher, limits, world, outcomes);
+            send_fetch(id, &mut fetcher, self.source(id), limits, world, outcomes);
         }
         Some(fetcher.next_deadline())
     }
 
-    pub fn on_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
+    pub fn on_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
         let Some(fetcher) = self.all.get_mut(&id).map(Mutex::get_mut) else { return };
         let wait_ms = match failure {
             Failure::Refused | Failure::Disconnected => REFUSED_BACKOFF_MS,
@@ -228,18 +267,22 @@ impl Fetchers {
         };
         tracing::debug!(leader = id.leader.0, ?failure, "fetch failed");
         fetcher.on_failure(world.now.mono_ms + wait_ms);
+        // Another cluster, or a restored one, may answer the next connection.
+        if is_source(id.leader) {
+            let is_old = failure == Failure::UnsupportedVersion;
+            let halt = if is_old { Halt::Refused(ErrorCode::UnsupportedVersion) } else { Halt::Unreachable };
+            outcomes.extend(fetcher.partitions().map(|key| Outcome::SourceHalted(key, halt.clone())));
+        }
     }
 
     pub fn check(&self, table: &ReplicaTable) {
         for (id, fetcher) in &self.all {
             let fetcher = fetcher.lock();
-            let follows =
-                |key| table.partition(key).is_some_and(|partition| partition.followed_leader() == Some(id.leader));
+            let follows = |key| table.partition(key).is_some_and(|partition| partition.upstream() == Some(id.leader));
             assert!(fetcher.partitions().all(follows), "a fetcher has only the followers of its leader");
             assert!(fetcher.partitions().all(|key| self.id_of(id.leader, key) == *id), "a follower has one fetcher");
         }
-        let followers =
-            table.iter().filter(|(key, r)| r.partition.followed_leader().is_some() && table.may_fetch(**key));
+        let followers = table.iter().filter(|(key, r)| r.partition.upstream().is_some() && table.may_fetch(**key));
         let fetched: usize = self.all.values().map(|fetcher| fetcher.lock().partitions().count()).sum();
         assert_eq!(fetched, followers.count(), "each follower that may fetch is in a fetcher");
     }
@@ -248,11 +291,15 @@ impl Fetchers {
 fn send_fetch(
     id: FetcherId,
     fetcher: &mut Fetcher,
+    source: Option<&SourceBroker>,
     FetchInputs { table, throttles, pacer }: FetchInputs<'_>,
     world: &World<'_>,
     outcomes: &mut Vec<Outcome>,
 ) {
-    let peer = id.peer(world);
+    let peer = match source {
+        Some(source) => Some(Peer { purpose: Purpose::SourceFetch(id.index), ..source.peer.clone() }),
+        None => id.peer(world),
+    };
     let broker_epoch = world.broker_epoch();
     let Some(peer) = peer else {
         return fetcher.on_failure(world.now.mono_ms + REFUSED_BACKOFF_MS);
@@ -261,13 +308,18 @@ fn send_fetch(
     // down to `replica.fetch.max.bytes` each, so that a follower which catches up does not take the leader's memory for responses.
     let response_bytes = world.config.replica_fetch_response_max_bytes;
     let share = response_bytes / fetchers_per_leader(world.config) as i32;
-    let limits = Limits {
+    let mut limits = Limits {
         min_bytes: world.config.replica_fetch_min_bytes,
         max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
         partition_max_bytes: world.config.replica_fetch_max_bytes,
         response_max_bytes: share.max(world.config.replica_fetch_max_bytes).min(response_bytes),
     };
-    if throttles.follower_is_exceeded(world.now) {
+    if let Some(source) = source {
+        limits = source.limits;
+        let waits =
+            |key| table.get(key).is_some_and(|replica| replica.is_congested() || replica.partition.is_far_ahead());
+        fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + AHEAD_BACKOFF_MS);
+    } else if throttles.follower_is_exceeded(world.now) {
         let waits = |key: PartitionKey| table.get(key).is_some_and(|replica| replica.throttled().waits);
         fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
     }
@@ -275,27 +327,30 @@ fn send_fetch(
         fetcher.extend_backoff(&|key| pacer.is_paused(key), world.now, world.now.mono_ms + RECHECK_MS);
     }
     let is_unwritten = |key| table.get(key).is_some_and(|r| r.partition.log().has_unwritten_records());
-    if fetcher.waits_for_writes(&is_unwritten, world.now) {
+    // A fetch from a source acknowledges nothing, so it need not wait for the disk.
+    if source.is_none() && fetcher.waits_for_writes(&is_unwritten, world.now) {
         return;
     }
     let mut position = |key: PartitionKey| {
         let partition = table.partition(key)?;
-        if partition.log().ackable_end() < partition.log().end_offset() {
-            return None;
-        }
-        let (offset, log_start, last_epoch) = partition.fetch_position();
-        Some(FetchPosition { offset, log_start, last_epoch, leader_epoch: partition.leader_epoch() })
+        let may_fetch = partition.log().ackable_end() >= partition.log().end_offset() || source.is_some();
+        may_fetch.then(|| partition.upstream_position())
+    };
+    let encode = |request| match source {
+        Some(source) => source.translate_request(request),
+        None => replica_fetch(request, world.image),
     };
     if let Some(request) = fetcher.wake_up_request(broker_epoch) {
-        outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request }));
+        outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request: encode(request) }));
     } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
-        outcomes.push(Outcome::Send(PeerRequest::Fetch { fetcher: id, peer, request }));
+        outcomes.push(Outcome::Send(PeerRequest::Fetch { fetcher: id, peer, request: encode(request) }));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use protocol::{LeaderEpoch, Offset};
+    use protocol::LeaderEpoch;
+    use replication::FetchPosition;
 
     use super::*;
     use crate::replicas::tests::{at, config, key};

@@ -2,4 +2,5 @@
 
 pub(super) mod fetchers;
 pub(super) mod responses;
+pub(super) mod sources;
 pub(super) mod truncation;

@@ -62,7 +62,7 @@ pub(crate) fn leader_start(offset: Offset, tags: &UnknownTags) -> LeaderStart {
     tagged_start(offset, tags).unwrap_or(LeaderStart::requested(offset))
 }
 
-fn diverging_epoch(data: &PartitionData<'_>) -> Option<EpochEnd> {
+pub(super) fn diverging_epoch(data: &PartitionData<'_>) -> Option<EpochEnd> {
     let (epoch, end_offset) = (LeaderEpoch(data.diverging_epoch.epoch), Offset(data.diverging_epoch.end_offset));
     (epoch.is_known() && end_offset.is_known()).then_some(EpochEnd { epoch, end_offset })
 }
@@ -104,19 +104,26 @@ impl ResponseHandler<'_> {
         let Some(mut fetcher) = self.fetchers.lock(id) else { return };
         agenda.fetchers.push(id);
         let leader = id.leader;
-        let response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
+        let mut response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
             Ok(response) => response,
             Err(error) => {
                 tracing::warn!(leader = leader.0, %error, "a fetch response cannot be read");
                 return fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
             }
         };
-        let mut is_denied = false;
+        let (source, mut is_denied) = (self.fetchers.source(id), false);
+        if let Some(source) = source {
+            source.translate_response(&mut response, world);
+            fetcher.on_source_response(&response, world.now);
+        }
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
             agenda.outcomes.push(Outcome::BytesReplicated { topic: part.key.topic_id, bytes });
-            self.on_fetched(leader, part, body, agenda, world)
+            match source {
+                Some(_) => self.on_source_fetched(part, body, agenda, world),
+                None => self.on_fetched(leader, part, body, agenda, world),
+            }
         });
         if let Err(code) = outcome {
             tracing::debug!(leader = leader.0, error = code.name(), "the fetch session is reset");
@@ -150,7 +157,6 @@ impl ResponseHandler<'_> {
             self.notices.push(Notice::RetentionPaused(key.topic_id, data.unknown_tags.clone()));
         }
         let Some(mut replica) = self.table.visit(key) else { return FetcherOutcome::Unchanged };
-        let (dir, is_congested) = (replica.dir(), replica.is_congested());
         let partition = &mut replica.partition;
         if asked.leader_epoch != partition.leader_epoch() || asked.offset != partition.log().end_offset() {
             // The role changed while the request was in flight, so the response is stale.
@@ -163,13 +169,10 @@ impl ResponseHandler<'_> {
             return self.on_divergence(partition, asked, ends, world);
         }
         let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
-        if is_congested && !records.is_empty() {
-            return later(CONGESTION_BACKOFF_MS);
+        if let Err(backoff) = self.reserve_room(&replica, records.len(), world) {
+            return backoff;
         }
-        if !self.dirs.reserve_space(dir, records.len()) {
-            self.dirs.notice_full(&"there is no free space for the leader's records", world.now);
-            return later(backoff_ms);
-        }
+        let partition = &mut replica.partition;
         let (log_start, high_watermark) = (Offset(data.log_start_offset), Offset(data.high_watermark));
         let start = tagged_start(log_start, &data.unknown_tags);
         // A tiered log that has lost its remote head gets it back like a new replica.
@@ -204,7 +207,25 @@ impl ResponseHandler<'_> {
         self.on_appended(&mut replica, chunk, &fed, world)
     }
 
-    fn report_log_start(&self, key: PartitionKey, fed: &FollowerAppend) {
+    #[inline]
+    pub(super) fn reserve_room(
+        &self,
+        replica: &Replica,
+        bytes: usize,
+        world: &World<'_>,
+    ) -> Result<(), FetcherOutcome> {
+        let later = |ms: i64| Err(FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms });
+        if bytes > 0 && replica.is_congested() {
+            return later(CONGESTION_BACKOFF_MS);
+        }
+        if !self.dirs.reserve_space(replica.dir(), bytes) {
+            self.dirs.notice_full(&"there is no free space for the leader's records", world.now);
+            return later(world.config.replica_fetch_backoff_ms);
+        }
+        Ok(())
+    }
+
+    pub(super) fn report_log_start(&self, key: PartitionKey, fed: &FollowerAppend) {
         if fed.log_start_moved {
             self.notices.push(Notice::LogStartMoved(key));
         }
@@ -316,7 +337,7 @@ impl ResponseHandler<'_> {
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
-    fn fail_fetch(&self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
+    pub(super) fn fail_fetch(&self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
         self.notices.push(Notice::StorageFailed(error));
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use metadata::config::{NodeConfig, TopicConfig};
+use metadata::mirror::{Mirrors, TopicState};
 use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::{UnknownTags, Uuid};
 use protocol::{Offset, PartitionKey};
-use replication::{Partition, PartitionState, Settings};
+use replication::{Access, Partition, PartitionState, Settings};
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, RemoteState, StorageError, StrayKind, Truncation, TruncationWork};
@@ -153,13 +154,14 @@ impl Replicas {
         }
         self.futures.hurry(key, world.now);
         let replica = self.table.get_mut(key).expect("opened above");
-        let before = replica.partition.followed_leader();
+        let before = replica.partition.upstream();
+        replica.partition.set_access(access(key, &world.image.mirrors));
         let isr = replica.partition.state().isr.len();
         let changed = replica.partition.apply(committed_state(state), world.now)?;
         if replica.partition.is_leader() && !changed {
             self.isr.count(isr, replica.partition.state().isr.len());
         }
-        let followed = replica.partition.followed_leader();
+        let followed = replica.partition.upstream();
         if changed && followed.is_some() {
             replica.partition.truncate_without_epochs(world.now)?;
         }
@@ -486,6 +488,15 @@ impl Replicas {
 
     fn make_logs(&mut self, world: &World<'_>) {
         self.new.make_logs(&self.dirs, &mut self.outcomes, world)
+    }
+}
+
+fn access(key: PartitionKey, mirrors: &Mirrors) -> Access {
+    match mirrors.topics.get(&key.topic_id).map(|topic| topic.state) {
+        Some(TopicState::Mirroring | TopicState::Paused) => Access::Mirror,
+        _ if mirrors.fences.contains_key(&key.topic_id) => Access::Fenced,
+        _ if mirrors.owner_of(key).is_some() => Access::Promoting,
+        _ => Access::Writable,
     }
 }
 

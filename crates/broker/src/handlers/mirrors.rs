@@ -1,0 +1,75 @@
+//! The requests about mirrors: queries in a tagged field of DescribeCluster, and commands in one of CreateTopics.
+
+use ::metadata::controller::{Controller, ControllerResult, run_mirror_command};
+use ::metadata::mirror::{Command, CommandResult, MirrorReport, Query, Report, Wire};
+use protocol::error::ErrorCode;
+use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, DescribeClusterRequest, DescribeClusterResponse};
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
+
+use super::Call;
+use crate::authorization::Rights;
+use crate::gateway::Reply;
+use crate::mirrors::Mirrors;
+use crate::replicas::Replicas;
+
+pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<Query> {
+    Query::from_tags(&call.decode::<DescribeClusterRequest>(body).ok()?.unknown_tags)
+}
+
+pub(crate) fn query(call: &Call<'_>, query: &Query, mirrors: &mut Mirrors, replicas: &Replicas) -> Reply {
+    let refuse = |code: ErrorCode, why: &'static str| {
+        call.respond(&DescribeClusterResponse {
+            error_code: code.into(),
+            error_message: Some(why.into()),
+            ..Default::default()
+        })
+    };
+    let (rights, changes) = (call.rights(), query.refreshes || !query.recovers.is_empty());
+    let is_broker = rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME);
+    if !replicas.is_published() {
+        return refuse(ErrorCode::BrokerNotAvailable, "the node is not a running broker");
+    } else if changes && !call.authorize_cluster(Operation::Alter) {
+        return refuse(ErrorCode::ClusterAuthorizationFailed, "changing a mirror needs Alter on the cluster");
+    } else if !is_broker && !call.authorize_cluster(Operation::Describe) {
+        return refuse(ErrorCode::ClusterAuthorizationFailed, "describing mirrors needs Describe on the cluster");
+    } else if changes {
+        mirrors.on_query(query, &call.world);
+    }
+    let mut mirrors = mirrors.report(query.mirror.as_deref(), replicas, &call.world);
+    mirrors.values_mut().filter(|_| !is_broker).for_each(|mirror| hide_denied(mirror, &rights));
+    let report = Report { cluster_id: call.cluster_id.to_owned(), metadata_offset: call.world.offset, mirrors };
+    call.respond(&DescribeClusterResponse { unknown_tags: report.to_tags(), ..Default::default() })
+}
+
+fn hide_denied(mirror: &mut MirrorReport, rights: &Rights<'_>) {
+    let is_denied = |kind, name: &str| !rights.may_quietly(Operation::Describe, kind, name);
+    mirror.hidden_topics = mirror.topics.extract_if(.., |name, _| is_denied(ResourceType::Topic, name)).count() as i32;
+    if mirror.topic_problems.extract_if(.., |name, _| is_denied(ResourceType::Topic, name)).count() > 0 {
+        mirror.problems.push("a topic that this user may not describe cannot be created or updated".to_owned());
+    }
+    mirror.active_groups.retain(|group| !is_denied(ResourceType::Group, group));
+}
+
+pub(super) fn command(
+    call: &Call<'_>,
+    request: &CreateTopicsRequest<'_>,
+    controller: &mut Controller,
+) -> ControllerResult<CreateTopicsResponse<'static>> {
+    let refuse = |why: &str| ControllerResult { records: Vec::new(), response: CommandResult::failure(why) };
+    let needed =
+        |command: &Command| if command.action.is_of_broker() { Operation::ClusterAction } else { Operation::Alter };
+    // A client without either right gets nothing decoded.
+    let command =
+        call.has_any(&[Operation::ClusterAction, Operation::Alter]).then(|| Command::from_tags(&request.unknown_tags));
+    let ControllerResult { records, response } = match command {
+        Some(None) => refuse("the controller cannot read the command"),
+        Some(Some(command)) if call.authorize_cluster(needed(&command)) => {
+            run_mirror_command(controller, command, call.cluster_id, call.world.now)
+        }
+        _ => refuse("changing a mirror needs Alter on the cluster"),
+    };
+    ControllerResult {
+        records,
+        response: CreateTopicsResponse { unknown_tags: response.to_tags(), ..Default::default() },
+    }
+}

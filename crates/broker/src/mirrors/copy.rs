@@ -1,0 +1,369 @@
+//! The state machine of one partition that this broker leads and copies.
+//!
+//! It finds the source's leader, has the local leader epoch raised above the source's, reads the last local batch and hands the partition
+//! to a fetcher. Every halt of the fetch leads back to the start, so a fault that has gone away ends by itself. Records leave the log
+//! only in a failback, or if the operator has seen the fault and asks for it.
+
+use metadata::mirror::{Cut, EPOCH_LEAD, TopicState};
+use protocol::enums::list_offsets_timestamp;
+use protocol::error::ErrorCode;
+use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use protocol::records::BatchHeader;
+use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
+use replication::{Halt, LagClock, Limits, Partition, SourceFetch};
+use storage::placeholder::is_placeholder;
+use storage::quarantine::Reason;
+use storage::{LeaderStart, Log, ReadAnswer, RecordQuery, Truncation};
+
+use super::fault::Fault;
+use super::requests::{Context, ResponseSlot, Target};
+use super::source::{Source, SourceMetadata};
+use crate::links::Outgoing;
+use crate::replicas::{Reader, Replicas, SourceRoute};
+use crate::world::World;
+
+/// A step that waits for the followers, a worker or a response looks again after this time.
+pub(super) const POLL_MS: i64 = 20;
+pub(super) const IDLE_MS: i64 = 1_000;
+const FAULT_RETRY_MS: i64 = 3_000;
+/// The operator's consent to a recovery expires after this time.
+const CONSENT_MS: i64 = 60_000;
+const UNREACHABLE: Fault = Fault::Transient("the source's leader cannot be reached at its advertised address");
+
+enum Phase {
+    /// The partition waits for metadata that were asked for at this time or later.
+    Routing(i64),
+    /// A worker reads the batch before this offset.
+    Reading(Offset),
+    Fetching,
+    /// The source has refused the offset, and is asked for its log start.
+    Locating(Option<ResponseSlot>),
+    Truncating(Truncation),
+}
+
+/// What a step wants next.
+pub(super) enum Step {
+    WaitMs(i64),
+    /// The local leader epoch has to rise above this one of the source.
+    RaiseEpoch(LeaderEpoch),
+}
+
+pub(super) struct PartitionCopy {
+    key: PartitionKey,
+    phase: Phase,
+    /// It stays until a fetch has succeeded, or has met another one.
+    fault: Option<Fault>,
+    attempts: u32,
+    /// A log end, and the batch that the source has to confirm there.
+    last_batch: Option<(Offset, Option<BatchHeader>)>,
+    is_suspect: bool,
+    /// The fault that the operator has agreed to recover from, and until when.
+    consent: Option<(Fault, i64)>,
+    lag: LagClock,
+    source_end: Offset,
+}
+
+impl PartitionCopy {
+    pub fn new(partition: &Partition, now: Now) -> Self {
+        let idle_ms = partition.log().modified_ms().map_or(0, |ms| now.wall_ms.saturating_sub(ms).max(0));
+        PartitionCopy {
+            key: partition.key,
+            phase: Phase::Routing(now.mono_ms + 1),
+            fault: None,
+            attempts: 0,
+            last_batch: None,
+            is_suspect: false,
+            consent: None,
+            lag: LagClock::absent_since(now.mono_ms.saturating_sub(idle_ms)),
+            source_end: Offset::NONE,
+        }
+    }
+
+    pub fn fault(&self) -> Option<&Fault> {
+        self.fault.as_ref()
+    }
+
+    /// The source's last known high watermark, or −1.
+    pub fn source_end(&self) -> Offset {
+        self.source_end
+    }
+
+    /// The partition recovers only if the next attempt meets the same fault.
+    pub fn recover(&mut self, now: Now) {
+        let Some(fault) = self.fault.clone().filter(Fault::is_recoverable) else { return };
+        self.consent = Some((fault, now.mono_ms + CONSENT_MS));
+        if let Phase::Routing(_) = self.phase {
+            self.phase = Phase::Routing(now.mono_ms + 1);
+        }
+    }
+
+    /// The local leader epoch has changed, so another broker may have led meanwhile.
+    pub fn restart(&mut self, replicas: &mut Replicas, now: Now) {
+        self.disconnect(replicas, now);
+        (self.phase, self.last_batch) = (Phase::Routing(now.mono_ms + 1), None);
+    }
+
+    pub fn disconnect(&mut self, replicas: &mut Replicas, now: Now) {
+        if matches!(self.phase, Phase::Fetching | Phase::Routing(_)) {
+            self.note_progress(replicas);
+            replicas.detach_source(self.key);
+            self.phase = Phase::Routing(now.mono_ms + 1);
+        }
+    }
+
+    /// Keeps what the fetch has learned, because a new leader epoch drops it.
+    fn note_progress(&mut self, replicas: &Replicas) {
+        let Some((end, answered_ms)) = replicas.source_answer(self.key) else { return };
+        let partition = replicas.get(self.key).expect("it has a source");
+        self.lag = partition.source().expect("it has answered").lag.clone();
+        self.lag.interrupt(answered_ms);
+        (self.source_end, self.is_suspect) = (end, false);
+    }
+
+    pub fn step(&mut self, source: &mut Source, replicas: &mut Replicas, cx: &mut Context<'_>) -> Step {
+        let now = cx.world.now;
+        if cx.world.image.mirrors.topics[&self.key.topic_id].state != TopicState::Mirroring {
+            self.restart(replicas, now);
+            return Step::WaitMs(IDLE_MS);
+        }
+        let result = match &self.phase {
+            &Phase::Routing(ms) if now.mono_ms < ms => Ok(Step::WaitMs(ms - now.mono_ms)),
+            &Phase::Routing(ms) => match source.metadata_since(ms) {
+                Some(metadata) => self.connect(metadata, replicas, cx),
+                None => Ok(Step::WaitMs(IDLE_MS)),
+            },
+            Phase::Reading(_) => Ok(Step::WaitMs(IDLE_MS)),
+            Phase::Fetching => Ok(self.watch(source, replicas, cx)),
+            Phase::Locating(None) => self.ask_log_start(source, cx),
+            Phase::Locating(Some(slot)) if slot.is_filled() => self.on_log_start(&slot.clone(), replicas, cx.world),
+            Phase::Locating(_) => Ok(Step::WaitMs(POLL_MS)),
+            Phase::Truncating(truncation) => Ok(self.truncate(truncation.clone(), replicas, cx.world)),
+        };
+        result.unwrap_or_else(|fault| {
+            self.on_fault(fault, replicas, cx.world);
+            Step::WaitMs(1)
+        })
+    }
+
+    fn route(&self, metadata: &SourceMetadata, cx: &Context<'_>) -> Result<(SourceRoute, LeaderEpoch), Fault> {
+        let (image, settings, no_leader) = (cx.world.image, cx.settings, Fault::of_code(ErrorCode::LeaderNotAvailable));
+        let topic = metadata.topics.get(&image.topics[&self.key.topic_id].name).ok_or(no_leader.clone())?;
+        match topic.error {
+            ErrorCode::None if image.mirrors.topics[&self.key.topic_id].is_copy_of(topic.id) => {}
+            ErrorCode::None => return Err(Fault::TopicReplaced),
+            ErrorCode::UnknownTopicOrPartition => return Err(Fault::TopicMissing),
+            code => return Err(Fault::of_code(code)),
+        }
+        let (leader, epoch) = topic.leaders.get(&self.key.partition).ok_or(Fault::TopicMissing)?;
+        let peer = metadata.brokers.get(leader).filter(|_| epoch.is_known()).ok_or(no_leader)?.clone();
+        let limits = Limits {
+            min_bytes: 1,
+            max_wait_ms: settings.fetch_wait_max_ms,
+            partition_max_bytes: settings.fetch_max_bytes,
+            response_max_bytes: settings.fetch_response_max_bytes,
+        };
+        Ok((SourceRoute { peer, limits, topic_id: topic.id }, *epoch))
+    }
+
+    fn connect(&mut self, metadata: &SourceMetadata, replicas: &mut Replicas, cx: &Context<'_>) -> Result<Step, Fault> {
+        let (route, leader_epoch) = self.route(metadata, cx)?;
+        let partition = replicas.get_mut(self.key).expect("the caller has checked it");
+        let end = partition.log().end_offset();
+        if leader_epoch.0.saturating_add(EPOCH_LEAD / 10) > partition.leader_epoch().0 {
+            return Ok(Step::RaiseEpoch(leader_epoch));
+        } else if partition.agreed_end().is_none() || partition.log().written_end() < end {
+            // A follower's records beyond the leader's end must be gone before other records get their offsets.
+            return Ok(Step::WaitMs(POLL_MS));
+        }
+        let known = self.last_batch.filter(|(at, _)| *at == end);
+        let query = RecordQuery { offset: end - 1, upto: end, bytes_max: 1, with_aborted: false, with_bytes: false };
+        if known.is_none()
+            && let Some(read) = partition.log().cold_read(query)
+        {
+            replicas.read_for(vec![(self.key, read.with_headers(false))], Reader::Mirror(self.key), cx.world.now);
+            self.phase = Phase::Reading(end);
+            return Ok(Step::WaitMs(IDLE_MS));
+        }
+        let fetch = SourceFetch {
+            broker: NodeId::NONE,
+            leader_epoch,
+            unconfirmed: known.and_then(|(_, header)| header),
+            is_suspect: self.is_suspect,
+            follows_log_start: cx.settings.follows_log_start(),
+            last_answer: None,
+            lag: self.lag.clone(),
+        };
+        replicas.attach_source(self.key, route, fetch);
+        self.phase = Phase::Fetching;
+        Ok(Step::WaitMs(IDLE_MS))
+    }
+
+    pub fn on_read(&mut self, result: Option<Result<ReadAnswer, ErrorCode>>, now: Now) {
+        let Phase::Reading(end) = self.phase else { return };
+        match result {
+            Some(Ok(ReadAnswer::Records(records))) if records.offset == end - 1 => {
+                let header = records.headers.first().map(|(header, _)| *header);
+                self.last_batch = Some((end, header.filter(|header| !is_placeholder(header))));
+                self.phase = Phase::Routing(i64::MIN);
+            }
+            _ => self.retry(Fault::Transient("the copy's last batch cannot be read"), now),
+        }
+    }
+
+    /// A frozen leader of the source sends no error, so the metadata decide too.
+    fn watch(&mut self, source: &mut Source, replicas: &mut Replicas, cx: &Context<'_>) -> Step {
+        let current = replicas.get(self.key).and_then(|partition| Some(partition.source()?.leader_epoch));
+        let is_outdated = match source.metadata_since(i64::MIN).map(|metadata| self.route(metadata, cx)) {
+            Some(Ok((_, epoch))) => Some(epoch) > current,
+            Some(Err(Fault::TopicReplaced)) => true,
+            _ => current.is_none(),
+        };
+        if is_outdated {
+            self.disconnect(replicas, cx.world.now);
+            return Step::WaitMs(1);
+        }
+        if replicas.source_answer(self.key).is_some() {
+            self.note_progress(replicas);
+            (self.attempts, self.consent) = (0, None);
+            if self.fault.take().is_some_and(|fault| !fault.is_transient()) {
+                let (topic, partition) = (&cx.world.image.topics[&self.key.topic_id].name, self.key.partition);
+                tracing::info!(mirror = cx.mirror, topic, partition, "the mirror copies the partition again");
+            }
+        }
+        // The high watermark may have reached the source's log start since the last response.
+        replicas.follow_log_start(self.key, cx.world);
+        Step::WaitMs(IDLE_MS)
+    }
+
+    pub fn on_halt(&mut self, halt: Halt, replicas: &mut Replicas, world: &World<'_>) {
+        if !matches!(self.phase, Phase::Fetching) {
+            return;
+        }
+        self.disconnect(replicas, world.now);
+        let fault = match halt {
+            Halt::Refused(ErrorCode::OffsetOutOfRange) => return self.phase = Phase::Locating(None),
+            Halt::Refused(code) => Fault::of_code(code),
+            Halt::Unreachable => UNREACHABLE,
+            Halt::Diverged(offset) => Fault::Diverged(offset),
+            Halt::OtherRecords => Fault::OtherRecords,
+            Halt::MissedTombstones => Fault::MissedTombstones,
+            Halt::BadBatch(why) => Fault::BadBatch(why),
+        };
+        self.on_fault(fault, replicas, world);
+    }
+
+    fn ask_log_start(&mut self, source: &mut Source, cx: &mut Context<'_>) -> Result<Step, Fault> {
+        let (route, epoch) = self.route(source.metadata_since(i64::MIN).ok_or(UNREACHABLE)?, cx)?;
+        let partition = ListOffsetsPartition {
+            partition_index: self.key.partition,
+            current_leader_epoch: epoch.0,
+            timestamp: list_offsets_timestamp::EARLIEST,
+            ..Default::default()
+        };
+        let name = cx.world.image.topics[&self.key.topic_id].name.clone().into();
+        let topics = vec![ListOffsetsTopic { name, partitions: vec![partition], ..Default::default() }];
+        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+        self.phase = Phase::Locating(Some(cx.ask(Target::Source(route.peer), Outgoing::within((4, 7), request))));
+        Ok(Step::WaitMs(POLL_MS))
+    }
+
+    fn on_log_start(&mut self, slot: &ResponseSlot, replicas: &Replicas, world: &World<'_>) -> Result<Step, Fault> {
+        let response: ListOffsetsResponse<'_> = slot.decode().map_err(|_| UNREACHABLE)?;
+        let answer = response.topics.iter().flat_map(|topic| &topic.partitions).next().ok_or(UNREACHABLE)?;
+        let partition = replicas.get(self.key).expect("the caller has checked it");
+        let (start, end) = (Offset(answer.offset), partition.log().end_offset());
+        let has_reread = self.last_batch.is_some_and(|(at, header)| at == end && header.is_some());
+        if answer.error_code != 0 {
+            Err(Fault::of_code(ErrorCode::from_i16(answer.error_code)))
+        } else if (end + 1..Offset(i64::MAX / 2)).contains(&start) {
+            Err(Fault::Overtaken(start))
+        } else if start == end && has_reread && !self.is_suspect && self.pending_cut(partition.log(), world).is_none() {
+            // The source has deleted the last batch, so only the leader epochs can be compared.
+            (self.phase, self.last_batch) = (Phase::Routing(i64::MIN), Some((end, None)));
+            Ok(Step::WaitMs(1))
+        } else {
+            Err(Fault::Shorter)
+        }
+    }
+
+    /// Returns the source's cut if this is a failback, and the log still has records of its own beyond it.
+    fn pending_cut<'a>(&self, log: &Log, world: &World<'a>) -> Option<&'a Cut> {
+        let cut = world.image.mirrors.cuts.get(&self.key).filter(|cut| cut.is_complete)?;
+        let is_own = log.latest_epoch().is_some_and(|epoch| epoch < cut.promotion_epoch);
+        (is_own && log.end_offset() > cut.offset).then_some(cut)
+    }
+
+    fn on_fault(&mut self, fault: Fault, replicas: &Replicas, world: &World<'_>) {
+        let Some(partition) = replicas.get(self.key) else { return self.retry(UNREACHABLE, world.now) };
+        let (topic, number, now) = (&partition.topic, self.key.partition, world.now);
+        let consent = self.consent.as_ref().filter(|(_, until_ms)| now.mono_ms < *until_ms);
+        let is_agreed = consent.is_some_and(|(agreed, _)| match (agreed, &fault) {
+            // A log that lacks the source's epoch gets to the divergence in several steps.
+            (Fault::Diverged(_), Fault::Diverged(_)) => partition.state().isr.len() == partition.state().replicas.len(),
+            (agreed, fault) => std::mem::discriminant(agreed) == std::mem::discriminant(fault),
+        });
+        if let Some(truncation) = self.remedy(&fault, is_agreed, partition.log(), world) {
+            (self.phase, self.fault) = (Phase::Truncating(truncation), None);
+        } else if is_agreed {
+            (self.phase, self.fault, self.lag) = (Phase::Routing(i64::MIN), None, LagClock::absent_since(now.mono_ms));
+        } else {
+            // A broker of the source may not know a new topic yet.
+            let is_early = fault == Fault::TopicMissing && self.attempts < 3;
+            let fault = if is_early { Fault::of_code(ErrorCode::LeaderNotAvailable) } else { fault };
+            if !fault.is_transient()
+                && self.fault.as_ref().map(std::mem::discriminant) != Some(std::mem::discriminant(&fault))
+            {
+                tracing::warn!(topic, partition = number, why = %fault, "the mirror has stopped copying the partition");
+            }
+            self.is_suspect |= matches!(fault, Fault::Diverged(_) | Fault::Shorter | Fault::OtherRecords);
+            self.retry(fault, now);
+        }
+    }
+
+    fn remedy(&self, fault: &Fault, is_agreed: bool, log: &Log, world: &World<'_>) -> Option<Truncation> {
+        let is_blank = log.size_bytes() == 0 && log.latest_epoch().is_none();
+        match (fault, self.pending_cut(log, world)) {
+            // The quarantine gets whole transactions, so that a replay can deliver those that the failover has aborted.
+            (Fault::Diverged(_) | Fault::Shorter | Fault::OtherRecords | Fault::Overtaken(_), Some(cut)) => {
+                Some(Truncation::To(cut.stable_offset(), Reason::LostByLeader))
+            }
+            // At the log end, only an epoch without records is dropped.
+            (&Fault::Diverged(offset), _) if is_agreed || offset >= log.end_offset() => {
+                Some(Truncation::To(offset, Reason::LostByLeader))
+            }
+            (&Fault::Overtaken(start), _) if is_blank => Some(Truncation::StartOver(LeaderStart::requested(start))),
+            (&Fault::Overtaken(start), _) if is_agreed => Some(Truncation::StartOver(LeaderStart::unrequested(start))),
+            _ => None,
+        }
+    }
+
+    /// A passing fault does not hide a lasting one.
+    fn retry(&mut self, fault: Fault, now: Now) {
+        let wait_ms = if fault.is_transient() { (25 << self.attempts.min(6)).min(IDLE_MS) } else { FAULT_RETRY_MS };
+        (self.phase, self.attempts) = (Phase::Routing(now.mono_ms + wait_ms), self.attempts.saturating_add(1));
+        if !fault.is_transient() || self.fault.as_ref().is_none_or(Fault::is_transient) {
+            self.fault = Some(fault);
+        }
+    }
+
+    /// A truncation may have to fill the quarantine first, so it is repeated until it has taken effect.
+    fn truncate(&mut self, truncation: Truncation, replicas: &mut Replicas, world: &World<'_>) -> Step {
+        let log = replicas.get_mut(self.key).expect("the caller has checked it").log();
+        let is_done = match truncation {
+            Truncation::To(to, _) => {
+                log.end_offset() <= to && log.epochs().latest().is_none_or(|last| last.start_offset < to)
+            }
+            Truncation::StartOver(start) => log.end_offset() >= start.offset,
+            Truncation::SkipToRemoteEnd(_) => unreachable!("a copy is not tiered"),
+        };
+        if is_done {
+            self.is_suspect = false;
+            self.restart(replicas, world.now);
+        } else {
+            replicas.truncate(self.key, truncation, world);
+        }
+        Step::WaitMs(POLL_MS)
+    }
+}

@@ -1,0 +1,205 @@
+//! Copies the offsets of the source's groups that this broker coordinates.
+//!
+//! The coordinator writes them itself, in the turn in which it has seen that their topics are still copies. No late request can therefore
+//! overwrite a group's progress after a failover.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+
+use coordinator::OFFSETS_TOPIC;
+use metadata::mirror::{MirrorReport, PartitionState, Query, Report, TopicState, Wire};
+use protocol::messages::{DescribeClusterResponse, ListGroupsRequest, ListGroupsResponse};
+use protocol::wire::Uuid;
+
+use super::Outcome;
+use super::offsets::{Group, GroupOffset, Offsets};
+use super::requests::{Context, ResponseSlot, Target, check_code};
+use super::rounds::{Findings, Progress};
+use super::source::SourceMetadata;
+use crate::links::Outgoing;
+
+const BATCH_GROUPS: usize = 200;
+
+/// A group's offsets in both clusters.
+struct Difference {
+    group: Group,
+    source: Offsets,
+    local: Offsets,
+}
+
+/// The entries of a phase belong to its responses, in the same order.
+enum Phase {
+    Listing(Vec<Target>),
+    /// Each group has the source's response, and then the local one.
+    Reading(Vec<Group>),
+    /// All brokers report how far their copies have come.
+    Bounding(Vec<Difference>),
+    Writing(Vec<Group>),
+}
+
+pub(super) struct GroupSync {
+    phase: Phase,
+    responses: Vec<ResponseSlot>,
+    /// Each group has its coordinator on the source.
+    queue: BTreeMap<Group, Target>,
+    /// The first problem. The other groups are still copied.
+    problem: Option<String>,
+}
+
+/// Returns the id of a topic that this mirror is copying.
+fn copied_topic(name: &str, cx: &Context<'_>) -> Option<Uuid> {
+    let id = *cx.world.image.topic_ids.get(name)?;
+    let topic = cx.world.image.mirrors.topics.get(&id)?;
+    (topic.mirror == cx.mirror && topic.state == TopicState::Mirroring).then_some(id)
+}
+
+fn has_offset(offsets: &Offsets, topic: &str, partition: i32, wanted: &GroupOffset) -> bool {
+    let found = offsets.get(topic).and_then(|partitions| partitions.get(&partition));
+    found.is_some_and(|found| (found.offset, &found.metadata) == (wanted.offset, &wanted.metadata))
+}
+
+fn retain(offsets: &mut Offsets, mut keeps: impl FnMut(&str, i32, &mut GroupOffset) -> bool) {
+    offsets.retain(|topic, partitions| {
+        partitions.retain(|partition, offset| keeps(topic, *partition, offset));
+        !partitions.is_empty()
+    });
+}
+
+impl GroupSync {
+    pub fn begin(source: &SourceMetadata, cx: &mut Context<'_>) -> Self {
+        let brokers = Vec::from_iter(source.brokers.values().cloned().map(Target::Source));
+        let responses =
+            brokers.iter().map(|to| cx.ask(to.clone(), Outgoing::new(ListGroupsRequest::default()))).collect();
+        GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None }
+    }
+
+    pub fn poll(&mut self, findings: &mut Findings, cx: &mut Context<'_>) -> Progress {
+        if !self.responses.iter().all(ResponseSlot::is_filled) {
+            return Poll::Pending;
+        }
+        let responses = std::mem::take(&mut self.responses);
+        match std::mem::replace(&mut self.phase, Phase::Writing(Vec::new())) {
+            Phase::Listing(brokers) => {
+                for (broker, slot) in brokers.iter().zip(&responses) {
+                    let result = self.enqueue(broker, slot, cx);
+                    self.note(result);
+                }
+            }
+            Phase::Reading(groups) => self.compare(groups, &responses, cx),
+            Phase::Bounding(differences) => self.write(differences, &responses, cx),
+            Phase::Writing(groups) => {
+                for (group, slot) in groups.into_iter().zip(&responses) {
+                    let result = group
+                        .write_result(slot)
+                        .map_err(|why| format!("this cluster refuses those of a group ({why})"));
+                    findings.active_groups.extend((self.note(result) == Some(false)).then_some(group.id));
+                }
+            }
+        }
+        if self.responses.is_empty() {
+            self.read_next_batch(cx);
+        }
+        if self.responses.is_empty() { Poll::Ready(self.problem.take().map_or(Ok(()), Err)) } else { Poll::Pending }
+    }
+
+    fn note<T>(&mut self, result: Result<T, String>) -> Option<T> {
+        result.map_err(|why| self.problem.get_or_insert(why)).ok()
+    }
+
+    fn enqueue(&mut self, broker: &Target, slot: &ResponseSlot, cx: &mut Context<'_>) -> Result<(), String> {
+        let failed = |why| format!("the source does not list all groups ({why})");
+        let response: ListGroupsResponse<'_> = slot.decode().map_err(failed)?;
+        for listed in response.groups.iter().filter(|listed| cx.settings.groups.contains(&listed.group_id)) {
+            let Some(shards) = cx.world.image.topic(OFFSETS_TOPIC) else {
+                cx.outcomes.push(Outcome::CreateOffsetsTopic);
+                return Err(format!(
+                    "this cluster has no topic {OFFSETS_TOPIC} yet; see offsets.topic.replication.factor"
+                ));
+            };
+            let shard = shards.partitions.get(&coordinator::partition_of(&listed.group_id, shards.partition_count()));
+            let shard = shard
+                .filter(|shard| shard.has_leader())
+                .ok_or_else(|| format!("a partition of {OFFSETS_TOPIC} has no leader"));
+            if self.note(shard).is_some_and(|shard| shard.leader == cx.world.config.node_id) {
+                let group = Group {
+                    id: listed.group_id.to_string(),
+                    is_share: listed.group_type.eq_ignore_ascii_case("share"),
+                };
+                self.queue.insert(group, broker.clone());
+            }
+        }
+        check_code(response.error_code).map_err(failed)
+    }
+
+    fn read_next_batch(&mut self, cx: &mut Context<'_>) {
+        let mut groups = Vec::new();
+        for (group, source) in std::iter::from_fn(|| self.queue.pop_first()).take(BATCH_GROUPS) {
+            let targets = [source, Target::Broker(cx.world.config.node_id)];
+            self.responses.extend(targets.map(|target| cx.ask(target, group.read_request())));
+            groups.push(group);
+        }
+        self.phase = Phase::Reading(groups);
+    }
+
+    fn compare(&mut self, groups: Vec<Group>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
+        let mut differences = Vec::new();
+        for (group, [theirs, ours]) in groups.into_iter().zip(responses.as_chunks().0) {
+            let failed = |why| {
+                format!(
+                    "the source does not return those of a group ({why}); the mirror's user needs Describe on each group that groups.include selects"
+                )
+            };
+            let mut source = self.note(group.read_result(theirs).map_err(failed)).unwrap_or_default();
+            source.retain(|topic, _| copied_topic(topic, cx).is_some());
+            let local = || {
+                group.read_result(ours).map_err(|why| format!("this cluster does not return those of a group ({why})"))
+            };
+            let Some(local) = (!source.is_empty()).then(local).and_then(|result| self.note(result)) else { continue };
+            retain(&mut source, |topic, partition, offset| !has_offset(&local, topic, partition, offset));
+            differences.extend((!source.is_empty()).then_some(Difference { group, source, local }));
+        }
+        let query = Query { mirror: Some(cx.mirror.to_owned()), ..Default::default() };
+        for broker in cx.world.image.brokers.values().filter(|broker| !broker.fenced && !differences.is_empty()) {
+            self.responses.push(cx.ask(Target::Broker(broker.id), Outgoing::new(query.to_request())));
+        }
+        self.phase = Phase::Bounding(differences);
+    }
+
+    fn write(&mut self, differences: Vec<Difference>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
+        let report =
+            |slot: &ResponseSlot| Report::from_tags(&slot.decode::<DescribeClusterResponse<'_>>().ok()?.unknown_tags);
+        let report = Report::merge(responses.iter().map(report)).and_then(|mut all| all.mirrors.remove(cx.mirror));
+        let (report, mut groups) = (report.unwrap_or_default(), Vec::new());
+        for Difference { group, mut source, local } in differences {
+            retain(&mut source, |topic, partition, offset| {
+                let is_bounded =
+                    copied_topic(topic, cx).and_then(|id| self.note(bound(offset, (topic, id), partition, &report)));
+                is_bounded == Some(true) && !has_offset(&local, topic, partition, offset)
+            });
+            if !source.is_empty() {
+                self.responses.push(cx.ask(Target::Broker(cx.world.config.node_id), group.write_request(source)));
+                groups.push(group);
+            }
+        }
+        self.phase = Phase::Writing(groups);
+    }
+}
+
+/// Moves an offset into the committed part of the copy. Returns false if the source's offsets may belong to other records.
+fn bound(
+    of: &mut GroupOffset,
+    (topic, id): (&str, Uuid),
+    partition: i32,
+    report: &MirrorReport,
+) -> Result<bool, String> {
+    let topic = report.topics.get(topic).filter(|topic| topic.id == id);
+    let is_known = |state| !matches!(state, PartitionState::Unknown | PartitionState::Connecting);
+    let copy = topic.and_then(|topic| topic.partitions.get(&partition)).filter(|copy| is_known(copy.state));
+    let copy = copy.ok_or("a partition is not being copied at the moment")?;
+    let offset = of.offset.max(copy.log_start.0).min(copy.high_watermark.0);
+    // A consumer checks its offset against that epoch's end in the log.
+    if offset != of.offset || of.leader_epoch > copy.last_epoch.0 {
+        (of.offset, of.leader_epoch) = (offset, -1);
+    }
+    Ok(copy.state == PartitionState::Mirroring)
+}

@@ -1,0 +1,177 @@
+//! Mirrors of other clusters' topics (docs/mirroring.md). The replica fetchers copy the records, and this component decides everything
+//! else. It stores nothing: each step follows from the metadata, the logs and the source's answers, so any successor can continue.
+//!
+//! | File | Runs on | Job |
+//! |---|---|---|
+//! | `source.rs` | Every broker | Finds the source's brokers and leaders |
+//! | `copy.rs` | A partition's leader | Starts the fetch, and handles its halts |
+//! | `promotion.rs` | A partition's leader | Makes the partition writable |
+//! | `topics.rs`, `acls.rs` | The active broker with the lowest id | Copy topics, settings and ACLs |
+//! | `groups.rs` | A group's coordinator | Copies its offsets |
+
+mod acls;
+mod copy;
+mod fault;
+mod groups;
+mod offsets;
+mod partitions;
+mod promotion;
+mod report;
+mod requests;
+mod rounds;
+mod source;
+mod topics;
+
+use std::collections::BTreeMap;
+
+use metadata::MetadataDelta;
+use metadata::mirror::settings::listener_name;
+use metadata::mirror::{MirrorSettings, Query};
+use protocol::PartitionKey;
+use replication::Halt;
+
+use crate::links::{Contact, Outgoing, Peer};
+use crate::replicas::{ReadResults, Replicas};
+use crate::world::World;
+use partitions::LedPartitions;
+use requests::Context;
+use rounds::Rounds;
+use source::Source;
+
+pub(crate) use requests::{ResponseSlot, Target};
+
+pub(crate) enum Outcome {
+    /// [`Mirrors::on_response`] follows.
+    Ask(Target, Outgoing, ResponseSlot),
+    /// The links with this listener name have outdated settings.
+    CloseLinks(String),
+    CreateOffsetsTopic,
+}
+
+struct Mirror {
+    /// The stored values, from which `settings` is parsed.
+    values: BTreeMap<String, String>,
+    settings: MirrorSettings,
+    source: Source,
+    partitions: LedPartitions,
+    rounds: Rounds,
+}
+
+#[derive(Default)]
+pub(crate) struct Mirrors {
+    by_name: BTreeMap<String, Mirror>,
+    /// This is `None` while there is nothing to do.
+    due_ms: Option<i64>,
+    outcomes: Vec<Outcome>,
+}
+
+impl Mirrors {
+    #[inline]
+    pub fn next_deadline(&self) -> i64 {
+        self.due_ms.unwrap_or(i64::MAX)
+    }
+
+    /// `response` is `None` if the request has failed.
+    pub fn on_response(&mut self, slot: ResponseSlot, response: Option<(i16, &[u8])>) {
+        slot.fill(response);
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        self.due_ms = Some(i64::MIN);
+    }
+
+    /// The replicas must have applied the delta already.
+    pub fn apply_delta(&mut self, delta: &MetadataDelta, replicas: &mut Replicas, world: &World<'_>) {
+        let is_reconfigured = delta.mirrors_changed || delta.everything;
+        if is_reconfigured {
+            self.apply_settings(replicas, world);
+        }
+        if self.by_name.is_empty() {
+            return;
+        }
+        let topics =
+            world.image.mirrors.topics.keys().take_while(|_| is_reconfigured).map(|id| &world.image.topics[id]);
+        let all = topics.flat_map(|topic| topic.partitions.keys().map(|number| PartitionKey::new(topic.id, *number)));
+        for key in all.chain(delta.partitions.iter().copied()) {
+            self.partitions_of(key, world).into_iter().for_each(|partitions| partitions.wake(key, world.now));
+        }
+    }
+
+    fn apply_settings(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        let stored = &world.image.mirrors.settings;
+        let mut changed =
+            BTreeMap::from_iter(self.by_name.extract_if(.., |name, m| stored.get(name) != Some(&m.values)));
+        for (name, mirror) in &mut changed {
+            mirror.partitions.disconnect_all(replicas, world);
+            self.outcomes.push(Outcome::CloseLinks(listener_name(name)));
+        }
+        for (name, values) in stored {
+            // Only a later release can have stored invalid settings, and the report names them.
+            if !self.by_name.contains_key(name)
+                && let Ok(settings) = MirrorSettings::parse(values)
+            {
+                let partitions = changed.remove(name).map(|old| old.partitions).unwrap_or_default();
+                let (source, rounds) = (Source::new(name, &settings), Rounds::default());
+                self.by_name
+                    .insert(name.clone(), Mirror { values: values.clone(), settings, source, partitions, rounds });
+            }
+        }
+        if !self.by_name.is_empty() || !self.outcomes.is_empty() {
+            self.wake();
+        }
+    }
+
+    fn partitions_of(&mut self, key: PartitionKey, world: &World<'_>) -> Option<&mut LedPartitions> {
+        let name = &world.image.mirrors.topics.get(&key.topic_id)?.mirror;
+        self.wake();
+        Some(&mut self.by_name.get_mut(name)?.partitions)
+    }
+
+    pub fn on_halt(&mut self, key: PartitionKey, halt: Halt, replicas: &mut Replicas, world: &World<'_>) {
+        if let Some(copy) = self.partitions_of(key, world).and_then(|partitions| partitions.wake_copy(key, world.now)) {
+            copy.on_halt(halt, replicas, world);
+        }
+    }
+
+    pub fn on_last_batch_read(&mut self, key: PartitionKey, mut results: ReadResults, world: &World<'_>) {
+        if let Some(copy) = self.partitions_of(key, world).and_then(|partitions| partitions.wake_copy(key, world.now)) {
+            copy.on_read(results.remove(&key), world.now);
+        }
+    }
+
+    pub fn on_contact(&mut self, peer: &Peer, contact: Contact) {
+        self.by_name.values_mut().for_each(|mirror| mirror.source.on_contact(peer, contact));
+    }
+
+    /// Carries out the changes that a query asks for.
+    pub fn on_query(&mut self, query: &Query, world: &World<'_>) {
+        let is_selected = |name: &String| query.mirror.as_ref().is_none_or(|wanted| wanted == name);
+        for (_, mirror) in self.by_name.iter_mut().filter(|(name, _)| is_selected(name)) {
+            query.recovers.iter().for_each(|topic| mirror.partitions.recover(*topic, world.now));
+            if query.refreshes {
+                mirror.rounds.hurry();
+            }
+        }
+        self.wake();
+    }
+
+    pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<Outcome> {
+        let (mut due_ms, is_published) = (i64::MAX, replicas.is_published());
+        for (name, Mirror { settings, source, partitions, rounds, .. }) in
+            self.by_name.iter_mut().filter(|_| is_published)
+        {
+            let cx = &mut Context { mirror: name, settings, world, outcomes: &mut self.outcomes };
+            if source.take_answer(cx) {
+                partitions.wake_all(world.now);
+                source.is_doubted = partitions.has_faults();
+            }
+            due_ms = due_ms.min(partitions.drive(source, replicas, cx));
+            if world.image.mirrors.is_running(name) && !world.image.is_restoring() {
+                due_ms = due_ms.min(rounds.drive(source, cx)).min(source.poll(partitions.topic_ids(), cx));
+            }
+        }
+        self.due_ms = Some(due_ms);
+        std::mem::take(&mut self.outcomes)
+    }
+}

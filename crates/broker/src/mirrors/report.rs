@@ -1,0 +1,121 @@
+//! This broker's report of the mirrors, for `zwirn mirror`, the page, the metrics and the other brokers.
+
+use std::collections::BTreeMap;
+
+use metadata::image::Topic;
+use metadata::mirror::settings::is_secret;
+use metadata::mirror::{MirrorReport, MirrorSettings, PartitionReport, PartitionState, TopicReport, TopicState};
+use protocol::{LeaderEpoch, PartitionKey};
+use replication::{Access, Partition};
+
+use super::{Mirror, Mirrors, promotion};
+use crate::replicas::Replicas;
+use crate::world::World;
+
+/// The lag is unknown once the source's last answer is older than this.
+const FRESH_MS: i64 = 5_000;
+
+impl Mirrors {
+    /// `only` selects one mirror. The caller removes what its client may not see.
+    pub fn report(&self, only: Option<&str>, replicas: &Replicas, world: &World<'_>) -> BTreeMap<String, MirrorReport> {
+        let (stored, is_selected) = (&world.image.mirrors, |name: &str| only.is_none_or(|only| only == name));
+        let mut reports = BTreeMap::new();
+        for (name, values) in stored.settings.iter().filter(|(name, _)| is_selected(name)) {
+            let settings = values.iter().map(|(key, value)| (key.clone(), (!is_secret(key)).then(|| value.clone())));
+            let mut report = MirrorReport {
+                settings: settings.collect(),
+                is_running: stored.is_running(name),
+                ..Default::default()
+            };
+            match self.by_name.get(name) {
+                Some(mirror) => {
+                    mirror.rounds.add_to(&mut report, world.now.mono_ms);
+                    if let Some(why) = mirror.source.problem() {
+                        report.problems = vec![why.to_owned()];
+                    }
+                }
+                None => report.problems.extend(MirrorSettings::parse(values).err()),
+            }
+            reports.insert(name.clone(), report);
+        }
+        let topics = stored.topics.iter().map(|(id, topic)| (id, &topic.mirror)).chain(&stored.fences);
+        for (id, name) in topics.filter(|(_, name)| is_selected(name)) {
+            let topic = &world.image.topics[id];
+            let entry = reports.entry(name.clone()).or_default().topics.entry(topic.name.clone());
+            entry.or_insert_with(|| self.topic_report(name, topic, replicas, world));
+        }
+        reports
+    }
+
+    fn topic_report(&self, name: &str, topic: &Topic, replicas: &Replicas, world: &World<'_>) -> TopicReport {
+        let stored = &world.image.mirrors;
+        let copy = stored.topics.get(&topic.id).filter(|copy| copy.mirror == name);
+        let state = copy.map(|copy| copy.state);
+        let partitions = topic.partitions.iter().map(|(number, p)| {
+            let mut report = PartitionReport { leader: p.leader, leader_epoch: p.leader_epoch, ..Default::default() };
+            fill(&mut report, PartitionKey::new(topic.id, *number), self.by_name.get(name), replicas, world);
+            (*number, report)
+        });
+        let cuts = stored.cuts.range(PartitionKey::topic_range(topic.id));
+        let cuts = cuts.filter(|(_, cut)| state == Some(TopicState::Stopped) && cut.offset.is_known());
+        TopicReport {
+            id: topic.id,
+            source_id: copy.map(|copy| copy.source_id).unwrap_or_default(),
+            state,
+            is_fenced: stored.fences.get(&topic.id).is_some_and(|owner| owner == name),
+            partitions: partitions.collect(),
+            cuts: cuts.map(|(key, cut)| (key.partition, cut.clone())).collect(),
+        }
+    }
+}
+
+/// Adds what only the partition's leader knows.
+fn fill(
+    report: &mut PartitionReport,
+    key: PartitionKey,
+    mirror: Option<&Mirror>,
+    replicas: &Replicas,
+    world: &World<'_>,
+) {
+    let answer = replicas.source_answer(key).filter(|(_, ms)| world.now.mono_ms - ms <= FRESH_MS);
+    let Ok(partition) = replicas.leader_for_reads(key, world.image) else { return };
+    let (log, high_watermark) = (partition.log(), partition.high_watermark());
+    (report.log_start, report.log_end) = (log.log_start_offset(), log.end_offset());
+    (report.high_watermark, report.last_stable_offset) = (high_watermark, partition.last_stable_offset());
+    report.last_epoch = log.epochs().epoch_at(high_watermark - 1).unwrap_or(LeaderEpoch::NONE);
+    let is_paused =
+        world.image.mirrors.topics.get(&key.topic_id).is_some_and(|topic| topic.state == TopicState::Paused);
+    let fault = mirror.and_then(|mirror| mirror.partitions.fault(key));
+    (report.state, report.problem) = match (partition.access(), answer.zip(partition.source())) {
+        (Access::Writable, _) => (PartitionState::Stopped, None),
+        (Access::Fenced, _) => (PartitionState::Fenced, None),
+        (Access::Promoting, _) => (PartitionState::Stopping, promotion::obstacle(&partition).map(str::to_owned)),
+        (Access::Mirror, _) if is_paused => (PartitionState::Paused, None),
+        (Access::Mirror, Some(((end, _), source))) => {
+            // A response of Apache Kafka can have records beyond its high watermark.
+            report.source_offset = Some(end.max(report.log_end));
+            report.lag_ms = Some(source.lag.lag_ms(high_watermark, world.now));
+            let problem = promotion::obstacle(&partition).filter(|_| partition.is_under_min_isr());
+            (PartitionState::Mirroring, problem.map(str::to_owned))
+        }
+        _ if let Some(fault) = fault.filter(|fault| !fault.is_transient()) => {
+            report.is_recoverable = fault.is_recoverable();
+            (PartitionState::Failed, Some(fault.to_string()))
+        }
+        _ => {
+            let known = mirror.and_then(|mirror| mirror.source.problem()).or_else(|| delay(&partition));
+            (PartitionState::Connecting, known.map(str::to_owned).or(fault.map(ToString::to_string)))
+        }
+    };
+}
+
+/// Explains why a fetch that has had a response gets no further.
+fn delay(partition: &Partition) -> Option<&'static str> {
+    let source = partition.source()?;
+    match (source.last_answer?, source.unconfirmed) {
+        ((end, _), Some(_)) => {
+            (end < partition.log().end_offset()).then_some("the source's high watermark is below the copy's end")
+        }
+        _ => Some("the source is silent or throttles the mirror, or this cluster's disks are full or behind"),
+    }
+}

@@ -1,0 +1,130 @@
+//! The periodic copy of everything but records. A round copies topics, ACLs and groups side by side.
+
+use std::collections::BTreeMap;
+use std::task::Poll;
+
+use metadata::mirror::MirrorReport;
+
+use super::acls::AclSync;
+use super::groups::GroupSync;
+use super::requests::Context;
+use super::source::Source;
+use super::topics::TopicSync;
+
+/// An operator waits for the round, so one that has failed is repeated after this time, and this often.
+const HURRY_MS: i64 = 100;
+const HURRIED_ROUNDS: u32 = 10;
+/// Elections make single rounds fail, so a problem is reported once it has lasted this long.
+const PATIENCE_MS: i64 = 2_000;
+
+/// The progress of one part of a round. An error says why it has not copied everything.
+pub(super) type Progress = Poll<Result<(), String>>;
+
+/// What a round has found.
+#[derive(Default)]
+pub(super) struct Findings {
+    problems: Vec<String>,
+    pub topic_problems: BTreeMap<String, String>,
+    pub active_groups: Vec<String>,
+}
+
+struct Round {
+    topics: Option<TopicSync>,
+    acls: Option<AclSync>,
+    groups: Option<GroupSync>,
+    findings: Findings,
+}
+
+#[derive(Default)]
+pub(super) struct Rounds {
+    /// The start of the current round, which first waits for the source's metadata.
+    began_ms: Option<i64>,
+    round: Option<Round>,
+    ended_ms: Option<i64>,
+    count: usize,
+    hurried_rounds: u32,
+    /// The start of the last round without a problem, and of the first one after it.
+    complete_ms: Option<i64>,
+    failing_since_ms: Option<i64>,
+    findings: Findings,
+}
+
+impl Rounds {
+    /// The next round begins at once and looks at the settings of all topics.
+    pub fn hurry(&mut self) {
+        (self.began_ms, self.round, self.ended_ms, self.hurried_rounds) = (None, None, None, HURRIED_ROUNDS);
+    }
+
+    pub fn add_to(&self, report: &mut MirrorReport, now_ms: i64) {
+        report.sync_age_ms = self.complete_ms.map(|ms| now_ms - ms);
+        report.problems.extend_from_slice(&self.findings.problems);
+        report.topic_problems.clone_from(&self.findings.topic_problems);
+        report.active_groups.clone_from(&self.findings.active_groups);
+    }
+
+    fn next_ms(&self, cx: &Context<'_>) -> i64 {
+        let pause_ms = if self.hurried_rounds > 0 { HURRY_MS } else { cx.settings.refresh_interval_ms };
+        self.ended_ms.map_or(i64::MIN, |ms| ms + pause_ms)
+    }
+
+    /// Returns when to look again, unless a response comes first.
+    pub fn drive(&mut self, source: &mut Source, cx: &mut Context<'_>) -> i64 {
+        if self.began_ms.is_none() && cx.now_ms() < self.next_ms(cx) {
+            return self.next_ms(cx);
+        }
+        let began_ms = *self.began_ms.get_or_insert(cx.now_ms());
+        if self.round.is_none() {
+            self.round = self.begin(began_ms, source, cx);
+        }
+        let Some(Round { topics, acls, groups, findings }) = &mut self.round else { return i64::MAX };
+        let problems = [
+            advance(topics, "topics", |sync| sync.poll(&self.findings, findings, cx)),
+            advance(acls, "ACLs", |sync| sync.poll(cx)),
+            advance(groups, "groups' offsets", |sync| sync.poll(findings, cx)),
+        ];
+        findings.problems.extend(problems.into_iter().flatten());
+        let is_over = |round: &mut Round| round.topics.is_none() && round.acls.is_none() && round.groups.is_none();
+        let Some(round) = self.round.take_if(is_over) else { return i64::MAX };
+        self.end(began_ms, round.findings, cx);
+        self.next_ms(cx)
+    }
+
+    fn begin(&self, began_ms: i64, source: &mut Source, cx: &mut Context<'_>) -> Option<Round> {
+        let (target, metadata) = (source.any_broker(), source.metadata_since(began_ms)?);
+        let first = cx.world.image.brokers.values().find(|broker| broker.is_active());
+        let is_first = first.is_some_and(|broker| broker.id == cx.world.config.node_id);
+        let turn = (self.hurried_rounds == 0).then_some(self.count);
+        Some(Round {
+            topics: is_first.then(|| TopicSync::begin(target.clone(), turn, cx)),
+            acls: (is_first && !cx.settings.acls.is_empty()).then(|| AclSync::begin(target, cx)),
+            groups: (!cx.settings.groups.is_empty()).then(|| GroupSync::begin(metadata, cx)),
+            findings: Findings::default(),
+        })
+    }
+
+    fn end(&mut self, began_ms: i64, mut findings: Findings, cx: &Context<'_>) {
+        (self.began_ms, self.ended_ms, self.count) = (None, Some(cx.now_ms()), self.count + 1);
+        self.hurried_rounds = self.hurried_rounds.saturating_sub(1);
+        if findings.problems.is_empty() {
+            (self.complete_ms, self.failing_since_ms, self.hurried_rounds) = (Some(began_ms), None, 0);
+        } else if cx.now_ms() - *self.failing_since_ms.get_or_insert(began_ms) < PATIENCE_MS {
+            findings.problems.clear();
+        }
+        for why in findings.problems.iter().filter(|why| !self.findings.problems.contains(why)) {
+            tracing::warn!(mirror = cx.mirror, why, "the mirror is incomplete");
+        }
+        for (topic, why) in
+            findings.topic_problems.iter().filter(|(topic, _)| !self.findings.topic_problems.contains_key(*topic))
+        {
+            tracing::warn!(mirror = cx.mirror, topic, why, "the mirror cannot create or update a topic");
+        }
+        self.findings = findings;
+    }
+}
+
+/// Polls a part that is still running, and returns its problem if it has ended with one.
+fn advance<T>(part: &mut Option<T>, subject: &str, poll: impl FnOnce(&mut T) -> Progress) -> Option<String> {
+    let Poll::Ready(result) = poll(part.as_mut()?) else { return None };
+    *part = None;
+    result.err().map(|why| format!("the {subject} are not up to date: {why}"))
+}

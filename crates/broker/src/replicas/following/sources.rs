@@ -1,0 +1,132 @@
+//! The brokers of other clusters, from which the leaders of mirrors fetch. The fetchers treat each one as a leader with an id below −1.
+//! This file translates their topic ids and applies their responses. Anything unusual is a [`Halt`], about which the mirrors decide.
+
+use std::collections::BTreeMap;
+
+use protocol::error::ErrorCode;
+use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use protocol::messages::{FetchRequest, FetchResponse};
+use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
+use replication::{FetchResult, FetcherOutcome, Halt, Limits};
+use storage::{AppendError, Payload};
+
+use super::responses::{ResponseHandler, diverging_epoch};
+use crate::links::{Outgoing, Peer};
+use crate::replicas::{Agenda, Notice, Outcome, World};
+
+/// A leader that waits for its disk or its followers looks again after this time.
+pub(super) const AHEAD_BACKOFF_MS: i64 = 10;
+
+/// Where and how a leader fetches one partition.
+pub(crate) struct SourceRoute {
+    pub peer: Peer,
+    pub limits: Limits,
+    /// This is zero if the source has no topic ids.
+    pub topic_id: Uuid,
+}
+
+pub(super) struct SourceBroker {
+    pub peer: Peer,
+    pub limits: Limits,
+    /// The name and the source's id of each local topic. A deleted topic stays, because the session has to forget it.
+    topics: BTreeMap<Uuid, (String, Uuid)>,
+    local_ids: BTreeMap<Uuid, Uuid>,
+}
+
+#[derive(Default)]
+pub(super) struct SourceBrokers(Vec<SourceBroker>);
+
+#[inline]
+pub(super) fn is_source(id: NodeId) -> bool {
+    id < NodeId::NONE
+}
+
+impl SourceBrokers {
+    #[inline]
+    pub fn get(&self, id: NodeId) -> Option<&SourceBroker> {
+        is_source(id).then(|| &self.0[(-2 - id.0) as usize])
+    }
+
+    pub fn add(&mut self, SourceRoute { peer, limits, topic_id }: SourceRoute, local_id: Uuid, name: &str) -> NodeId {
+        let at = self.0.iter().position(|broker| broker.peer == peer).unwrap_or(self.0.len());
+        if at == self.0.len() {
+            self.0.push(SourceBroker { peer, limits, topics: BTreeMap::new(), local_ids: BTreeMap::new() });
+        }
+        let broker = &mut self.0[at];
+        broker.limits = limits;
+        broker.topics.insert(local_id, (name.to_owned(), topic_id));
+        broker.local_ids.insert(topic_id, local_id);
+        NodeId(-2 - at as i32)
+    }
+}
+
+impl SourceBroker {
+    /// The request names topics by id if the source can, so that it never reads a new topic of the same name.
+    pub fn translate_request(&self, mut request: FetchRequest<'static>) -> Outgoing {
+        let wanted = request.topics.iter_mut().map(|topic| (&mut topic.topic, &mut topic.topic_id));
+        let forgotten = request.forgotten_topics_data.iter_mut().map(|topic| (&mut topic.topic, &mut topic.topic_id));
+        for (name, id) in wanted.chain(forgotten) {
+            let (known_name, source_id) = &self.topics[id];
+            (*name, *id) = (known_name.clone().into(), *source_id);
+        }
+        request.replica_state = Default::default();
+        let oldest = FetchPartition::LAST_FETCHED_EPOCH_SINCE;
+        let newest = if self.local_ids.contains_key(&Uuid::ZERO) { oldest } else { FetchTopic::TOPIC_ID_SINCE };
+        Outgoing::within((oldest, newest), request)
+    }
+
+    pub fn translate_response(&self, response: &mut FetchResponse<'_>, world: &World<'_>) {
+        for topic in &mut response.responses {
+            let by_name = || world.image.topic_ids.get(&*topic.topic);
+            let local_id = if topic.topic_id.is_zero() { by_name() } else { self.local_ids.get(&topic.topic_id) };
+            topic.topic_id = local_id.copied().unwrap_or(Uuid::ZERO);
+        }
+    }
+}
+
+impl ResponseHandler<'_> {
+    #[inline(never)]
+    pub(super) fn on_source_fetched(
+        &self,
+        FetchResult { key, position: asked, data }: FetchResult<'_>,
+        body: Payload<'_>,
+        agenda: &mut Agenda,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        let Some(mut replica) = self.table.visit(key) else { return FetcherOutcome::Unchanged };
+        let bytes = data.records.as_ref().map_or(&[][..], |records| records.bytes());
+        if asked != replica.partition.upstream_position() {
+            return FetcherOutcome::Moved;
+        } else if data.error_code != 0 {
+            return self.halt(key, Halt::Refused(ErrorCode::from_i16(data.error_code)), world);
+        } else if let Some(ends) = diverging_epoch(data) {
+            return self.halt(key, Halt::Diverged(replica.partition.divergence_point(ends)), world);
+        } else if let Err(backoff) = self.reserve_room(&replica, bytes.len(), world) {
+            return backoff;
+        }
+        let partition = &mut replica.partition;
+        let records = match partition.accept_from_source(bytes, Offset(data.high_watermark), world.now) {
+            Ok(rest) => body.narrowed_to(rest),
+            Err(halt) => return self.halt(key, halt, world),
+        };
+        agenda.touch(key);
+        match partition.append_from_source(records, Offset(data.log_start_offset), world.now) {
+            Ok(appended) => self.report_log_start(key, &appended),
+            Err(AppendError::Storage(error)) => return self.fail_fetch(error, world),
+            Err(error) => return self.halt(key, Halt::BadBatch(error.to_string()), world),
+        }
+        if partition.is_far_ahead() || partition.log().is_congested(1) {
+            FetcherOutcome::Backoff { until_ms: world.now.mono_ms + AHEAD_BACKOFF_MS }
+        } else if asked != partition.upstream_position() {
+            FetcherOutcome::Moved
+        } else {
+            FetcherOutcome::Unchanged
+        }
+    }
+
+    fn halt(&self, key: PartitionKey, halt: Halt, world: &World<'_>) -> FetcherOutcome {
+        self.notices.push(Notice::Outcome(Outcome::SourceHalted(key, halt)));
+        FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
+    }
+}

@@ -1,0 +1,287 @@
+//! Carries out the commands for mirrors. `mirror_sync.rs` has those that copy the source's topics and ACLs.
+//!
+//! The records of a topic are in an order in which every prefix is safe, because an old metadata.version has no transactions.
+
+use std::collections::BTreeMap;
+
+use protocol::time::Now;
+use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
+
+use super::{Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, Record};
+use crate::image::{MetadataImage, Partition, Topic};
+use crate::mirror::settings::{SOURCE_CLUSTER_ID, STOPPED, check_name};
+use crate::mirror::*;
+use crate::snapshot::partition_record;
+
+/// A source's epoch above this would leave no room for failovers.
+pub(super) const EPOCH_MAX: LeaderEpoch = LeaderEpoch(i32::MAX / 2 - 2 * PROMOTION_EPOCH_JUMP);
+const MIRRORS_MAX: usize = 100;
+
+/// One command in progress.
+pub(super) struct MirrorChange<'a> {
+    pub controller: &'a mut Controller,
+    pub mirror: &'a str,
+    records: Vec<Vec<u8>>,
+    pub result: CommandResult,
+}
+
+/// The caller authorizes the command.
+pub fn run_mirror_command(
+    controller: &mut Controller,
+    Command { mirror, action }: Command,
+    cluster_id: &str,
+    now: Now,
+) -> ControllerResult<CommandResult> {
+    let mut change = MirrorChange { controller, mirror: &mirror, records: Vec::new(), result: Default::default() };
+    change.result.error = change.run(action, cluster_id, now).err();
+    ControllerResult { records: change.records, response: change.result }
+}
+
+impl MirrorChange<'_> {
+    fn run(&mut self, action: Action, cluster_id: &str, now: Now) -> Result<(), String> {
+        let mirror = self.mirror;
+        check_name(mirror)?;
+        self.controller.refuse_during_restore().map_err(|error| error.message.unwrap_or_default())?;
+        match (action, self.image().mirrors.settings.get(mirror).cloned()) {
+            (Action::Fence(topics), _) => self.fence(&topics)?,
+            (Action::Unfence(topics), _) => self.unfence(topics),
+            (Action::Create(settings), None) => self.configure(&BTreeMap::new(), &settings, cluster_id)?,
+            (Action::Create(settings), Some(stored)) if settings == stored => {}
+            (Action::Create(_), Some(_)) => return Err(format!("the mirror {mirror} exists already")),
+            (_, None) => return Err(format!("this cluster has no mirror {mirror}")),
+            (Action::Alter(changes), Some(stored)) => {
+                let kept = stored.clone().into_iter().filter(|(key, _)| !changes.contains_key(key));
+                let changed = changes.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+                self.configure(&stored, &kept.chain(changed).collect(), cluster_id)?;
+            }
+            (Action::Delete, Some(stored)) => self.delete(&stored)?,
+            (Action::Pause(topics), _) => self.set_state(topics, TopicState::Paused),
+            (Action::Resume(topics), _) => self.set_state(topics, TopicState::Mirroring),
+            (Action::Stop(topics), _) => self.stop(topics, now),
+            (Action::RecordCuts(cuts), _) => self.record_cuts(cuts),
+            _ if !self.image().mirrors.is_running(mirror) => return Err(format!("the mirror {mirror} is stopped")),
+            (Action::Reverse(topics), _) => self.reverse(topics)?,
+            (Action::RaiseEpochs(epochs), _) => self.raise_epochs(epochs),
+            (Action::SyncTopics(topics), Some(stored)) => self.sync_topics(&topics, &MirrorSettings::parse(&stored)?),
+            (Action::SyncAcls(acls), Some(stored)) => self.sync_acls(&acls, &MirrorSettings::parse(&stored)?)?,
+        }
+        Ok(())
+    }
+
+    pub fn image(&self) -> &MetadataImage {
+        &self.controller.image
+    }
+
+    /// Writes all of these records, or none if the command has written enough.
+    pub fn write(&mut self, records: Vec<Record>) {
+        if self.records.len() < RECORDS_MAX_PER_OPERATION {
+            self.records.extend(self.controller.emit(records));
+        } else if !records.is_empty() {
+            self.result.is_partial = true;
+        }
+    }
+
+    /// A leader of Apache Kafka would accept writes to a read-only topic.
+    fn check_nodes(&self) -> Result<(), String> {
+        let brokers = self.image().brokers.values().map(|broker| (broker.id, &broker.features));
+        let voters = self.controller.settings.voters.iter().filter_map(|id| self.image().controllers.get(id));
+        let mut nodes = brokers.chain(voters.map(|voter| (voter.id, &voter.features)));
+        match nodes.find(|(_, features)| features.iter().all(|(name, ..)| name != FEATURE)) {
+            None => Ok(()),
+            Some((id, _)) => Err(format!(
+                "node {id} runs Apache Kafka or a release of Zwirn without mirrors; replace, upgrade or unregister it first"
+            )),
+        }
+    }
+
+    fn configure(
+        &mut self,
+        old: &BTreeMap<String, String>,
+        new: &BTreeMap<String, String>,
+        cluster_id: &str,
+    ) -> Result<(), String> {
+        let settings = MirrorSettings::validate(new)?;
+        if settings.source_cluster_id == cluster_id {
+            return Err(format!("the source has this cluster's id {cluster_id}, and a cluster cannot mirror itself"));
+        } else if let Some(id) = old.get(SOURCE_CLUSTER_ID).filter(|id| id.trim() != settings.source_cluster_id) {
+            return Err(format!("the mirror {} belongs to the cluster {id}; create another mirror", self.mirror));
+        } else if new.contains_key(STOPPED) && !old.contains_key(STOPPED) {
+            return Err("only a failover or a switchover stops a mirror".to_owned());
+        } else if old.is_empty() && self.image().mirrors.settings.len() >= MIRRORS_MAX {
+            return Err(format!("a cluster has at most {MIRRORS_MAX} mirrors"));
+        } else if !settings.acls.is_empty() && self.controller.settings.node.authorizer.is_none() {
+            return Err("this cluster has no authorizer, so it cannot copy ACLs".to_owned());
+        }
+        self.check_nodes()?;
+        let keys = new.keys().chain(old.keys().filter(|key| !new.contains_key(*key)));
+        let changed = keys.filter(|key| old.get(*key) != new.get(*key));
+        self.write(changed.map(|key| setting_record(self.mirror, key, new.get(key).map(String::as_str))).collect());
+        Ok(())
+    }
+
+    /// The topics and ACLs stay as this cluster's own.
+    fn delete(&mut self, settings: &BTreeMap<String, String>) -> Result<(), String> {
+        let (mirrors, mirror) = (&self.image().mirrors, self.mirror);
+        let topics: Vec<Uuid> = mirrors.topics_of(mirror).map(|(id, _)| id).collect();
+        if let Some(id) = topics.iter().find(|id| mirrors.owner_of_topic(**id) == Some(mirror)) {
+            let name = &self.image().topics[id].name;
+            return Err(format!("the topic {name} is still read-only; switch over or fail over first"));
+        }
+        let acls = Vec::from_iter(mirrors.acls.iter().filter(|(_, owner)| *owner == mirror).map(|(id, _)| *id));
+        for id in topics {
+            let cuts = self.image().mirrors.cuts.range(PartitionKey::topic_range(id));
+            self.write(cuts.map(|(key, _)| cut_record(*key, None)).chain([topic_record(id, None)]).collect());
+        }
+        acls.into_iter().for_each(|id| self.write(vec![acl_record(id, None)]));
+        self.write(settings.keys().map(|key| setting_record(mirror, key, None)).collect());
+        Ok(())
+    }
+
+    /// Returns a topic that this mirror has not stopped.
+    pub fn copy(&self, id: Uuid) -> Option<&MirrorTopic> {
+        self.image().mirrors.topics.get(&id).filter(|t| t.mirror == self.mirror && t.state != TopicState::Stopped)
+    }
+
+    fn copies(&self, selected: Option<Vec<Uuid>>) -> BTreeMap<Uuid, MirrorTopic> {
+        let ids = selected.unwrap_or_else(|| self.image().mirrors.topics.keys().copied().collect());
+        ids.into_iter().filter_map(|id| Some((id, self.copy(id)?.clone()))).collect()
+    }
+
+    fn set_state(&mut self, selected: Option<Vec<Uuid>>, state: TopicState) {
+        for (id, topic) in self.copies(selected).into_iter().filter(|(_, topic)| topic.state != state) {
+            self.write(vec![topic_record(id, Some(&MirrorTopic { state, ..topic }))]);
+        }
+    }
+
+    fn stop(&mut self, selected: Option<Vec<Uuid>>, now: Now) {
+        let (is_whole, copies) = (selected.is_none(), self.copies(selected));
+        if !copies.is_empty() {
+            // Apache Kafka ignores the marker that resets a partition's producers, so new producers also get ids of their own.
+            let broker = self.image().brokers.keys().next().copied().unwrap_or(NodeId::NONE);
+            self.write(vec![self.controller.producer_id_jump(broker, 0, now)]);
+        }
+        for (id, copy) in copies {
+            let topic = &self.image().topics[&id];
+            let highest = topic.partitions.values().map(|p| p.leader_epoch.0).max().unwrap_or(0);
+            let promotion_epoch = LeaderEpoch(highest.saturating_add(PROMOTION_EPOCH_JUMP));
+            let cut = Cut {
+                offset: Offset::NONE,
+                promotion_epoch,
+                source_end: Offset::NONE,
+                is_complete: false,
+                aborted_count: 0,
+                aborted: Vec::new(),
+            };
+            let mut records = Vec::new();
+            for key in keys_of(topic) {
+                records
+                    .extend(self.epoch_record(key, promotion_epoch).into_iter().chain([cut_record(key, Some(&cut))]));
+            }
+            records.push(topic_record(id, Some(&MirrorTopic { state: TopicState::Stopped, ..copy })));
+            self.write(records);
+        }
+        if is_whole && self.image().mirrors.is_running(self.mirror) {
+            self.write(vec![setting_record(self.mirror, STOPPED, Some("true"))]);
+        }
+    }
+
+    fn record_cuts(&mut self, cuts: BTreeMap<PartitionKey, CutReport>) {
+        for (key, CutReport { leader_epoch, cut }) in cuts {
+            let image = self.image();
+            let is_open = |old: &Cut| !old.is_complete && old.promotion_epoch == cut.promotion_epoch && *old != cut;
+            let leads = image.partition(key.topic_id, key.partition).is_some_and(|p| p.leader_epoch == leader_epoch);
+            if leads && image.mirrors.cuts.get(&key).is_some_and(is_open) {
+                self.write(vec![cut_record(key, Some(&cut))]);
+            }
+        }
+    }
+
+    /// It fences no topic unless it can fence all.
+    fn fence(&mut self, ids: &[Uuid]) -> Result<(), String> {
+        self.check_nodes()?;
+        let new = Vec::from_iter(ids.iter().copied().filter(|id| !self.is_fenced(*id)));
+        for id in &new {
+            let name = &self.topic(*id)?.name;
+            if let Some(owner) = self.image().mirrors.owner_of_topic(*id) {
+                return Err(format!("the topic {name} is read-only already, because of the mirror {owner}"));
+            } else if crate::is_system_topic(name) {
+                return Err(format!("the brokers keep their own state in {name}"));
+            }
+        }
+        new.into_iter().for_each(|id| self.write(vec![fence_record(id, Some(self.mirror))]));
+        Ok(())
+    }
+
+    fn is_fenced(&self, id: Uuid) -> bool {
+        self.image().mirrors.fences.get(&id).is_some_and(|owner| owner == self.mirror)
+    }
+
+    fn topic(&self, id: Uuid) -> Result<&Topic, String> {
+        self.image().topics.get(&id).ok_or_else(|| format!("no topic has the id {id}"))
+    }
+
+    fn unfence(&mut self, selected: Option<Vec<Uuid>>) {
+        for id in selected.unwrap_or_else(|| self.image().mirrors.fences.keys().copied().collect()) {
+            self.write(Vec::from_iter(self.is_fenced(id).then(|| fence_record(id, None))));
+        }
+    }
+
+    fn reverse(&mut self, topics: Vec<ReversedTopic>) -> Result<(), String> {
+        for topic in topics {
+            let name = self.topic(topic.id)?.name.clone();
+            match self.reversal_records(&topic) {
+                Ok(records) => self.write(records),
+                Err(why) => drop(self.result.refused.insert(name, why)),
+            }
+        }
+        Ok(())
+    }
+
+    fn reversal_records(
+        &self,
+        &ReversedTopic { id, source_id, ref cuts }: &ReversedTopic,
+    ) -> Result<Vec<Record>, String> {
+        let topic = self.topic(id)?;
+        if !self.is_fenced(id) {
+            let is_done = self.copy(id).is_some_and(|copy| copy.source_id == source_id);
+            return if is_done { Ok(Vec::new()) } else { Err("its writes have not been stopped".to_owned()) };
+        } else if self.image().is_tiered(&topic.name) {
+            return Err("a tiered topic cannot become a copy".to_owned());
+        }
+        let mut records = Vec::new();
+        for key in keys_of(topic) {
+            let is_usable = |cut: &&Cut| cut.is_complete && cut.offset.is_known() && cut.promotion_epoch <= EPOCH_MAX;
+            let cut = cuts.get(&key.partition).filter(is_usable);
+            let cut = cut.ok_or_else(|| format!("the other cluster has no cut for partition {}", key.partition))?;
+            records.push(cut_record(key, Some(cut)));
+        }
+        let copy = MirrorTopic { mirror: self.mirror.to_owned(), state: TopicState::Mirroring, source_id };
+        records.push(topic_record(id, Some(&copy)));
+        // A leader of a copy does not add its epoch to its log, so the epochs rise only now.
+        records.extend(
+            keys_of(topic).filter_map(|key| self.epoch_record(key, cuts[&key.partition].promotion_epoch + EPOCH_LEAD)),
+        );
+        records.push(fence_record(id, None));
+        Ok(records)
+    }
+
+    fn raise_epochs(&mut self, epochs: BTreeMap<PartitionKey, LeaderEpoch>) {
+        for (key, epoch) in epochs {
+            if self.copy(key.topic_id).is_some() && epoch <= EPOCH_MAX {
+                self.write(Vec::from_iter(self.epoch_record(key, epoch + EPOCH_LEAD)));
+            }
+        }
+    }
+
+    /// A PartitionChangeRecord can raise the epoch only by one, so this replaces the whole partition.
+    fn epoch_record(&self, key: PartitionKey, leader_epoch: LeaderEpoch) -> Option<Record> {
+        let old = self.image().partition(key.topic_id, key.partition).filter(|p| p.leader_epoch < leader_epoch)?;
+        let new = Partition { leader_epoch, partition_epoch: old.partition_epoch + 1, ..old.clone() };
+        Some(partition_record(key.topic_id, key.partition, &new))
+    }
+}
+
+fn keys_of(topic: &Topic) -> impl Iterator<Item = PartitionKey> {
+    topic.partitions.keys().map(|number| PartitionKey::new(topic.id, *number))
+}

@@ -1,0 +1,216 @@
+//! The state of the mirrors as the brokers see it. Each broker reports the partitions that it leads and the groups that it coordinates,
+//! in a tagged field of DescribeCluster.
+
+use std::collections::BTreeMap;
+
+use protocol::messages::DescribeClusterRequest;
+use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset};
+
+use super::codec::{wire_enum, wire_struct};
+use super::{Cut, TopicState, Wire};
+
+/// It needs Describe on the cluster, and Alter if it changes something.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Query {
+    /// `None` selects all mirrors.
+    pub mirror: Option<String>,
+    /// The broker looks at the source's topics and groups again at once.
+    pub refreshes: bool,
+    /// The [recoverable](PartitionReport::is_recoverable) partitions of these topics go on.
+    pub recovers: Vec<Uuid>,
+}
+
+wire_struct!(Query { mirror, refreshes, recovers });
+
+impl Query {
+    pub fn to_request(&self) -> DescribeClusterRequest {
+        DescribeClusterRequest { unknown_tags: self.to_tags(), ..Default::default() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartitionState {
+    /// No leader has reported.
+    #[default]
+    Unknown,
+    /// The leader is looking for the source's leader, or compares both logs.
+    Connecting,
+    /// The source has confirmed that the log is a prefix of its own.
+    Mirroring,
+    Paused,
+    Failed,
+    Stopping,
+    /// The partition is writable.
+    Stopped,
+    /// The partition belongs to a source, and its leader refuses producers.
+    Fenced,
+}
+
+wire_enum!(PartitionState {
+    0 => Unknown, 1 => Connecting, 2 => Mirroring, 3 => Paused, 4 => Failed, 5 => Stopping, 6 => Stopped, 7 => Fenced
+});
+
+impl PartitionState {
+    pub fn name(self) -> &'static str {
+        match self {
+            PartitionState::Unknown => "UNKNOWN",
+            PartitionState::Connecting => "CONNECTING",
+            PartitionState::Mirroring => "MIRRORING",
+            PartitionState::Paused => "PAUSED",
+            PartitionState::Failed => "FAILED",
+            PartitionState::Stopping => "STOPPING",
+            PartitionState::Stopped => "STOPPED",
+            PartitionState::Fenced => "FENCED",
+        }
+    }
+}
+
+/// The offsets mean nothing in the state [`PartitionState::Unknown`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PartitionReport {
+    pub state: PartitionState,
+    pub leader: NodeId,
+    pub leader_epoch: LeaderEpoch,
+    pub log_start: Offset,
+    pub last_stable_offset: Offset,
+    pub high_watermark: Offset,
+    pub log_end: Offset,
+    /// The leader epoch of the last committed batch, or −1.
+    pub last_epoch: LeaderEpoch,
+    /// The source's high watermark, if the source has answered lately.
+    pub source_offset: Option<Offset>,
+    /// How long the oldest missing record has been missing. It is known together with `source_offset`.
+    pub lag_ms: Option<i64>,
+    /// Why the partition does not advance, and the remedy.
+    pub problem: Option<String>,
+    /// `zwirn mirror recover` can end the problem.
+    pub is_recoverable: bool,
+}
+
+wire_struct!(PartitionReport {
+    state,
+    leader,
+    leader_epoch,
+    log_start,
+    last_stable_offset,
+    high_watermark,
+    log_end,
+    last_epoch,
+    source_offset,
+    lag_ms,
+    problem,
+    is_recoverable
+});
+
+impl PartitionReport {
+    /// The lag in offsets, if it is known.
+    pub fn lag(&self) -> Option<i64> {
+        self.source_offset.map(|offset| offset.saturating_since(self.high_watermark).max(0))
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TopicReport {
+    pub id: Uuid,
+    pub source_id: Uuid,
+    /// This is `None` for a fenced topic that has never been a copy.
+    pub state: Option<TopicState>,
+    pub is_fenced: bool,
+    /// It has every partition. Those that the broker does not lead are in the state [`PartitionState::Unknown`].
+    pub partitions: BTreeMap<i32, PartitionReport>,
+    /// The cuts that leaders have reported. Only a stopped topic has any.
+    pub cuts: BTreeMap<i32, Cut>,
+}
+
+wire_struct!(TopicReport { id, source_id, state, is_fenced, partitions, cuts });
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorReport {
+    /// A secret has no value. The map is empty if this cluster only has fences in the mirror's name.
+    pub settings: BTreeMap<String, Option<String>>,
+    pub is_running: bool,
+    /// Why the source, its groups or its ACLs cannot be read.
+    pub problems: Vec<String>,
+    /// The selected topics that cannot be created or brought up to date, each with the reason.
+    pub topic_problems: BTreeMap<String, String>,
+    /// The time since the start of the last round that copied all that it could: the topics, settings, ACLs and groups' offsets.
+    pub sync_age_ms: Option<i64>,
+    /// The last round has left the offsets of these groups alone, because they have members in this cluster.
+    pub active_groups: Vec<String>,
+    pub topics: BTreeMap<String, TopicReport>,
+    /// The number of further topics, which the user may not describe.
+    pub hidden_topics: i32,
+}
+
+wire_struct!(MirrorReport {
+    settings,
+    is_running,
+    problems,
+    topic_problems,
+    sync_age_ms,
+    active_groups,
+    topics,
+    hidden_topics
+});
+
+impl MirrorReport {
+    pub fn setting(&self, key: &str) -> Option<&str> {
+        self.settings.get(key)?.as_deref()
+    }
+
+    pub fn partitions(&self) -> impl Iterator<Item = (&str, i32, &PartitionReport)> {
+        let topics = self.topics.iter();
+        topics.flat_map(|(name, topic)| topic.partitions.iter().map(move |(number, p)| (name.as_str(), *number, p)))
+    }
+
+    /// Adds what a broker with the same or older metadata reports.
+    fn absorb(&mut self, other: MirrorReport) {
+        self.sync_age_ms = self.sync_age_ms.zip(other.sync_age_ms).map(|(ours, theirs)| ours.max(theirs));
+        self.topic_problems.extend(other.topic_problems);
+        for (ours, theirs) in [(&mut self.problems, other.problems), (&mut self.active_groups, other.active_groups)] {
+            ours.extend(theirs);
+            ours.sort();
+            ours.dedup();
+        }
+        for (name, theirs) in other.topics {
+            let identity = |topic: &TopicReport| (topic.id, topic.state, topic.is_fenced);
+            let Some(ours) = self.topics.get_mut(&name).filter(|ours| identity(ours) == identity(&theirs)) else {
+                continue;
+            };
+            for (number, partition) in theirs.partitions {
+                let is_current = |known: &&mut PartitionReport| known.leader_epoch == partition.leader_epoch;
+                if let Some(known) = ours.partitions.get_mut(&number).filter(is_current)
+                    && known.state == PartitionState::Unknown
+                {
+                    *known = partition;
+                }
+            }
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    pub cluster_id: String,
+    pub metadata_offset: Offset,
+    pub mirrors: BTreeMap<String, MirrorReport>,
+}
+
+wire_struct!(Report { cluster_id, metadata_offset, mirrors });
+
+impl Report {
+    /// Joins the answers of all unfenced brokers, with `None` for one that gave none. The newest metadata decide which topics exist and
+    /// who leads them. Returns `None` without any answer.
+    pub fn merge(answers: impl IntoIterator<Item = Option<Report>>) -> Option<Report> {
+        let mut answers = Vec::from_iter(answers);
+        answers.sort_by_key(|answer| answer.as_ref().map(|report| report.metadata_offset));
+        let mut merged = answers.pop()??;
+        for mut other in answers.into_iter().map(Option::unwrap_or_default) {
+            for (name, mirror) in &mut merged.mirrors {
+                mirror.absorb(other.mirrors.remove(name).unwrap_or_default());
+            }
+        }
+        Some(merged)
+    }
+}

@@ -1,0 +1,256 @@
+//! A mirror's settings. The keys have the names of KIP-1279 and of Kafka's clients.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use regex_lite::Regex;
+use security::acl::{Permission, ResourceType};
+
+use super::SourceAcl;
+use crate::config::{client_login, client_protocol, split_host_port, topic_key};
+
+pub const BOOTSTRAP_SERVERS: &str = "bootstrap.servers";
+pub const SOURCE_CLUSTER_ID: &str = "source.cluster.id";
+pub const TOPICS_INCLUDE: &str = "topics.include";
+pub const TOPICS_EXCLUDE: &str = "topics.exclude";
+pub const GROUPS_INCLUDE: &str = "groups.include";
+pub const GROUPS_EXCLUDE: &str = "groups.exclude";
+pub const ACLS_INCLUDE: &str = "acls.include";
+pub const ACLS_EXCLUDE: &str = "acls.exclude";
+pub const REPLICATION_FACTOR: &str = "replication.factor";
+/// A failover or switchover of the whole mirror sets this.
+pub const STOPPED: &str = "stopped";
+const PROPERTIES_EXCLUDE: &str = "topic.properties.exclude";
+const REFRESH_INTERVAL: &str = "metadata.refresh.interval.ms";
+const FETCH_BYTES: &str = "fetch.max.bytes";
+const RESPONSE_BYTES: &str = "fetch.response.max.bytes";
+const FETCH_WAIT: &str = "fetch.wait.max.ms";
+
+/// The mirror's own keys and their defaults.
+pub const KEYS: [(&str, &str); 15] = [
+    (BOOTSTRAP_SERVERS, ""),
+    (SOURCE_CLUSTER_ID, ""),
+    (TOPICS_INCLUDE, ".*"),
+    (TOPICS_EXCLUDE, "__.*"),
+    (GROUPS_INCLUDE, ".*"),
+    (GROUPS_EXCLUDE, ""),
+    (ACLS_INCLUDE, ""),
+    (ACLS_EXCLUDE, ""),
+    (PROPERTIES_EXCLUDE, ""),
+    (REPLICATION_FACTOR, "-1"),
+    (REFRESH_INTERVAL, "3000"),
+    (FETCH_BYTES, "8388608"),
+    (RESPONSE_BYTES, "16777216"),
+    (FETCH_WAIT, "500"),
+    (STOPPED, ""),
+];
+const NAME_BYTES_MAX: usize = 100;
+const SETTINGS_MAX: usize = 100;
+const VALUE_BYTES_MAX: usize = i16::MAX as usize;
+
+/// These describe a cluster and not a topic's records. The entries are prefixes.
+const LOCAL_SETTINGS: [&str; 7] = [
+    "follower.replication.",
+    "leader.replication.",
+    "min.insync.replicas",
+    "unclean.leader.election.enable",
+    "remote.",
+    "local.retention.",
+    "internal.",
+];
+/// These decide which records a topic accepts and keeps, so they are copied even if they come from the source's defaults.
+pub const EFFECTIVE_SETTINGS: [&str; 9] = [
+    "cleanup.policy",
+    "compression.type",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.type",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+];
+
+/// Whether a key belongs to the connection's TLS or login.
+pub fn is_security_key(key: &str) -> bool {
+    key == "security.protocol" || key.starts_with("ssl.") || key.starts_with("sasl.")
+}
+
+pub fn is_known_key(key: &str) -> bool {
+    is_security_key(key) || KEYS.iter().any(|(name, _)| *name == key)
+}
+
+pub fn is_secret(key: &str) -> bool {
+    !is_known_key(key) || is_security_key(key) && !["security.protocol", "sasl.mechanism"].contains(&key)
+}
+
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_legal = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
+    match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_legal) && !name.starts_with('-') {
+        true => Ok(()),
+        false => Err(format!("a mirror's name has up to {NAME_BYTES_MAX} letters, digits, '-' and '_'")),
+    }
+}
+
+/// A node's configuration has the TLS settings and the login for a mirror's source under this name, which is also its client id.
+/// The names of real listeners are in upper case.
+pub fn listener_name(mirror: &str) -> String {
+    format!("zwirn-mirror-{mirror}")
+}
+
+/// A comma-separated list of regular expressions, each of which must match a whole name.
+#[derive(Clone, Debug)]
+pub struct Patterns(Vec<Regex>);
+
+impl Patterns {
+    pub fn parse(text: &str) -> Result<Patterns, String> {
+        // A comma within brackets belongs to its expression, as in `a{1,3}`.
+        let (mut depth, mut is_escaped) = (0, false);
+        let parts = text.split(|c| {
+            let is_literal = std::mem::replace(&mut is_escaped, false);
+            match c {
+                _ if is_literal => {}
+                '\\' => is_escaped = true,
+                '(' | '[' | '{' => depth += 1,
+                ')' | ']' | '}' => depth -= 1,
+                _ => return c == ',' && depth == 0,
+            }
+            false
+        });
+        let compile = |part: &str| {
+            let whole = Regex::new(part).and_then(|_| Regex::new(&format!("^(?:{part})$")));
+            whole.map_err(|error| format!("{part:?} is not a regular expression: {error}"))
+        };
+        parts.map(str::trim).filter(|part| !part.is_empty()).map(compile).collect::<Result<_, _>>().map(Patterns)
+    }
+
+    pub fn matches(&self, name: &str) -> bool {
+        self.0.iter().any(|pattern| pattern.is_match(name))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Selection {
+    include: Patterns,
+    exclude: Patterns,
+}
+
+impl Selection {
+    pub fn is_empty(&self) -> bool {
+        self.include.0.is_empty()
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.include.matches(name) && !self.exclude.matches(name)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct MirrorSettings {
+    pub bootstrap_servers: Vec<(String, u16)>,
+    pub source_cluster_id: String,
+    topics: Selection,
+    pub groups: Selection,
+    /// It selects the ACLs of topics, groups and transactional ids by their resource names.
+    pub acls: Selection,
+    excluded_settings: Patterns,
+    /// Without it a copy gets the source's factor or this cluster's default, whichever is higher, as far as there are brokers.
+    pub replication_factor: Option<i16>,
+    pub refresh_interval_ms: i64,
+    pub fetch_max_bytes: i32,
+    pub fetch_response_max_bytes: i32,
+    pub fetch_wait_max_ms: i32,
+}
+
+impl MirrorSettings {
+    /// No error quotes a secret.
+    pub fn parse(values: &BTreeMap<String, String>) -> Result<MirrorSettings, String> {
+        let text = |key: &str| {
+            let default = || KEYS.iter().find(|(name, _)| *name == key).map_or("", |(_, default)| default);
+            values.get(key).map_or(default(), |value| value.trim())
+        };
+        let required = |key: &str| Some(text(key)).filter(|value| !value.is_empty()).ok_or(format!("{key} is missing"));
+        let patterns = |key: &str| Patterns::parse(text(key)).map_err(|why| format!("{key}: {why}"));
+        let selection =
+            |include, exclude| Ok::<_, String>(Selection { include: patterns(include)?, exclude: patterns(exclude)? });
+        let number = |key: &str, range: RangeInclusive<i32>| {
+            let value = text(key).parse().ok().filter(|value| range.contains(value));
+            value.ok_or_else(|| format!("{key} must be a number from {} to {}", range.start(), range.end()))
+        };
+        let address = |text: &str| {
+            let bare = text.rsplit("://").next().unwrap_or_default().trim();
+            let found = split_host_port(bare).filter(|(host, _)| !host.is_empty());
+            found.map(|(host, port)| (host.to_owned(), port)).ok_or(format!("{BOOTSTRAP_SERVERS} needs HOST:PORT"))
+        };
+        let addresses = required(BOOTSTRAP_SERVERS)?.trim_end_matches(',').split(',');
+        let factor = (text(REPLICATION_FACTOR) != "-1").then(|| number(REPLICATION_FACTOR, 1..=i16::MAX.into()));
+        Ok(MirrorSettings {
+            bootstrap_servers: addresses.map(address).collect::<Result<_, _>>()?,
+            source_cluster_id: required(SOURCE_CLUSTER_ID)?.to_owned(),
+            topics: selection(TOPICS_INCLUDE, TOPICS_EXCLUDE)?,
+            groups: selection(GROUPS_INCLUDE, GROUPS_EXCLUDE)?,
+            acls: selection(ACLS_INCLUDE, ACLS_EXCLUDE)?,
+            excluded_settings: patterns(PROPERTIES_EXCLUDE)?,
+            replication_factor: factor.transpose()?.map(|factor| factor as i16),
+            refresh_interval_ms: number(REFRESH_INTERVAL, 100..=3_600_000)?.into(),
+            fetch_max_bytes: number(FETCH_BYTES, 1..=64 << 20)?,
+            fetch_response_max_bytes: number(RESPONSE_BYTES, 1..=64 << 20)?,
+            fetch_wait_max_ms: number(FETCH_WAIT, 10..=2_000)?,
+        })
+    }
+
+    /// Like [`MirrorSettings::parse`], but it also checks the login and refuses unknown keys.
+    pub fn validate(values: &BTreeMap<String, String>) -> Result<MirrorSettings, String> {
+        if values.len() > SETTINGS_MAX {
+            return Err(format!("a mirror has at most {SETTINGS_MAX} settings"));
+        }
+        for (key, value) in values {
+            if !is_known_key(key) || key.len() > NAME_BYTES_MAX {
+                return Err(format!("{key:.100} is not a setting of a mirror"));
+            } else if value.len() > VALUE_BYTES_MAX {
+                return Err(format!("{key} is longer than {VALUE_BYTES_MAX} bytes"));
+            }
+        }
+        if client_protocol(values)?.has_login() {
+            client_login(values, &BTreeMap::new(), &|| Ok(Vec::new()))?;
+        }
+        MirrorSettings::parse(values)
+    }
+
+    pub fn selects_topic(&self, name: &str) -> bool {
+        !crate::is_system_topic(name) && self.topics.contains(name)
+    }
+
+    /// The cluster's own ACLs are never copied. A denial is copied whatever its name, because its prefix or wildcard may cover a
+    /// selected resource.
+    pub fn selects_acl(&self, acl: &SourceAcl) -> bool {
+        let kinds = [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId].map(|kind| kind as i8);
+        let is_denial = acl.permission == Permission::Deny as i8 && !self.acls.exclude.matches(&acl.resource_name);
+        !self.acls.is_empty()
+            && kinds.contains(&acl.resource_type)
+            && (is_denial || self.acls.contains(&acl.resource_name))
+    }
+
+    pub fn copies_setting(&self, key: &str) -> bool {
+        let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
+        topic_key(key).is_some() && !is_local && !self.excluded_settings.matches(key)
+    }
+
+    /// A copy with a retention of its own keeps what the source deletes.
+    pub fn follows_log_start(&self) -> bool {
+        self.copies_setting("retention.ms") && self.copies_setting("retention.bytes")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_whole_names_and_keep_their_own_commas() {
+        let patterns = Patterns::parse(r"orders.*, a{1,2}|b ,x\,y,").expect("valid");
+        assert!(["orders-eu", "aa", "b", "x,y"].iter().all(|name| patterns.matches(name)));
+        assert!(!["my-orders", "aaa", "ab", "x", ""].iter().any(|name| patterns.matches(name)));
+        assert!(Patterns::parse("*").is_err() && Patterns::parse("a)|(b").is_err());
+    }
+}

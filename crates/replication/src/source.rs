@@ -1,0 +1,272 @@
+//! The leader of a mirror's partition. It fetches from another cluster as a follower does, and leads its own replicas as usual.
+//!
+//! The source is a stranger that may have been restored, replaced or truncated since the last response. Each [`SourceFetch`] therefore
+//! begins with the last local batch, and appends nothing until the source has sent the same one.
+
+use protocol::error::ErrorCode;
+use protocol::records::{BatchHeader, Batches};
+use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
+use storage::placeholder::is_thinned;
+use storage::{AppendError, AppendOrigin, EpochEnd, LeaderStart, Payload, StorageError};
+
+use crate::FetchPosition;
+use crate::partition::{FollowerAppend, Partition, Role};
+
+/// The leader stops fetching while its followers lack this much, or a first copy would push them out of the ISR.
+const UNREPLICATED_BYTES_MAX: u64 = 32 << 20;
+const LAG_SAMPLES_MAX: usize = 32;
+
+/// Who may append to a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Writable,
+    /// A switchover has stopped the producers. Coordinators may still end transactions.
+    Fenced,
+    /// The log has only the source's batches and leader epochs.
+    Mirror,
+    /// The leader is ending the source's transactions.
+    Promoting,
+}
+
+impl Access {
+    #[cold]
+    pub(crate) fn check(self, origin: AppendOrigin) -> Result<(), ErrorCode> {
+        match (self, origin) {
+            (Access::Writable, _)
+            | (Access::Fenced, AppendOrigin::Marker { .. })
+            | (Access::Promoting, AppendOrigin::Internal) => Ok(()),
+            // With this error a coordinator ends its transaction without the partition.
+            (_, AppendOrigin::Marker { .. }) => Err(ErrorCode::UnsupportedForMessageFormat),
+            _ => Err(ErrorCode::PolicyViolation),
+        }
+    }
+}
+
+/// Why a fetch from the source has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Halt {
+    Unreachable,
+    Refused(ErrorCode),
+    /// The source has another leader epoch, or nothing, from this offset on.
+    Diverged(Offset),
+    /// The source has other records in the place of the last local batch.
+    OtherRecords,
+    /// The source's cleaner has removed records that the copy has never seen, and they may have been tombstones or markers.
+    MissedTombstones,
+    BadBatch(String),
+}
+
+/// Remembers since when the copy has lacked each of the source's offsets.
+#[derive(Clone, Debug)]
+pub struct LagClock {
+    /// Each entry has a high watermark of the source, and the time of the oldest record between the previous one and it.
+    samples: Vec<(Offset, i64)>,
+    /// The records that the next response shows may be this old.
+    absent_since_ms: Option<i64>,
+}
+
+impl LagClock {
+    pub fn absent_since(ms: i64) -> Self {
+        LagClock { samples: Vec::new(), absent_since_ms: Some(ms) }
+    }
+
+    /// The source has last answered at this time.
+    pub fn interrupt(&mut self, answered_ms: i64) {
+        self.absent_since_ms.get_or_insert(answered_ms);
+    }
+
+    fn observe(&mut self, source_end: Offset, committed: Offset, now: Now) {
+        self.samples.retain(|(end, _)| *end > committed);
+        self.samples.iter_mut().for_each(|(end, _)| *end = source_end.min(*end));
+        let since_ms = self.absent_since_ms.take().unwrap_or(now.mono_ms);
+        if source_end <= self.samples.last().map_or(committed, |(end, _)| *end) {
+            return;
+        }
+        self.samples.push((source_end, since_ms));
+        if self.samples.len() > LAG_SAMPLES_MAX {
+            // The two neighbours that span the shortest time become one.
+            let span = |at: &usize| self.samples[at + 1].1 - self.samples[at - 1].1;
+            let at = (1..LAG_SAMPLES_MAX).min_by_key(span).expect("the range is not empty");
+            self.samples[at - 1].0 = self.samples.remove(at).0;
+        }
+    }
+
+    /// How long the record at this offset has been missing.
+    pub fn lag_ms(&self, offset: Offset, now: Now) -> i64 {
+        let sample = self.samples.iter().find(|(end, _)| *end > offset).map(|(_, ms)| *ms);
+        sample.or(self.absent_since_ms).map_or(0, |ms| now.mono_ms.saturating_sub(ms).max(0))
+    }
+}
+
+/// One uninterrupted run of fetches from one leader epoch of the source.
+#[derive(Clone, Debug)]
+pub struct SourceFetch {
+    /// The number under which the fetchers know the source's broker. It is below −1.
+    pub broker: NodeId,
+    pub leader_epoch: LeaderEpoch,
+    /// The last local batch, until the source has confirmed it.
+    pub unconfirmed: Option<BatchHeader>,
+    /// The source has contradicted this log before, so a gap in the place of that batch does not count as a confirmation.
+    pub is_suspect: bool,
+    pub follows_log_start: bool,
+    /// The source's high watermark and the time, as of the last response that had this partition.
+    pub last_answer: Option<(Offset, i64)>,
+    pub lag: LagClock,
+}
+
+/// Whether two headers belong to the same batch, although a cleaner may have rewritten either.
+fn is_same_batch(ours: &BatchHeader, theirs: &BatchHeader) -> bool {
+    let origin = |h: &BatchHeader| (h.base_offset, h.last_offset_delta, h.producer_id, h.base_sequence);
+    let is_rewritten = |h: &BatchHeader| is_thinned(h) || h.delete_horizon_ms().is_some();
+    origin(ours) == origin(theirs) && (ours.crc == theirs.crc || is_rewritten(ours) || is_rewritten(theirs))
+}
+
+fn has_cleaned_offsets(records: &[u8], mut expected: Offset) -> bool {
+    let mut headers = Batches::new(records).map_while(Result::ok).map(|batch| batch.header);
+    headers.any(|h| std::mem::replace(&mut expected, h.next_offset()) < h.base_offset && !h.is_old() || is_thinned(&h))
+}
+
+impl Partition {
+    pub fn access(&self) -> Access {
+        self.access
+    }
+
+    /// Call this before [`Partition::apply`] with the same metadata.
+    pub fn set_access(&mut self, access: Access) {
+        self.access = access;
+        if access != Access::Mirror {
+            self.replace_source(None);
+        }
+    }
+
+    #[inline]
+    pub fn source(&self) -> Option<&SourceFetch> {
+        if let Role::Leader(leader) = &self.role { leader.source.as_deref() } else { None }
+    }
+
+    /// Only a leader has a source. A new leader epoch drops it.
+    pub fn replace_source(&mut self, source: Option<Box<SourceFetch>>) -> Option<Box<SourceFetch>> {
+        let Role::Leader(leader) = &mut self.role else { return None };
+        self.leader_log_start = LeaderStart::requested(Offset::NONE);
+        std::mem::replace(&mut leader.source, source)
+    }
+
+    /// The broker from which this replica fetches: its leader, or the source's.
+    #[inline]
+    pub fn upstream(&self) -> Option<NodeId> {
+        self.followed_leader().or_else(|| self.source().map(|source| source.broker))
+    }
+
+    #[inline]
+    pub fn upstream_position(&self) -> FetchPosition {
+        let (offset, log_start, last_epoch) = self.fetch_position();
+        let Some(source) = self.source() else {
+            return FetchPosition { offset, log_start, last_epoch, leader_epoch: self.leader_epoch() };
+        };
+        // A source that does not serve the last batch gets the log end, so that it names a divergence within that batch.
+        let rereads = source.unconfirmed.is_some() && source.last_answer.is_none_or(|(end, _)| end >= offset);
+        let offset = offset - i64::from(rereads);
+        FetchPosition { offset, log_start: Offset::NONE, last_epoch, leader_epoch: source.leader_epoch }
+    }
+
+    /// Returns the part of a source's response that continues this log.
+    pub fn accept_from_source<'a>(
+        &mut self,
+        records: &'a [u8],
+        source_end: Offset,
+        now: Now,
+    ) -> Result<&'a [u8], Halt> {
+        let (asked, end, config) = (self.upstream_position().offset, self.log.end_offset(), self.log.config());
+        let Role::Leader(leader) = &mut self.role else { return Ok(&[]) };
+        let Some(source) = &mut leader.source else { return Ok(&[]) };
+        source.last_answer = Some((source_end, now.mono_ms));
+        let mut rest = records;
+        if let Some(ours) = &source.unconfirmed {
+            let Some(first) = Batches::new(records).next().filter(|_| asked < end) else { return Ok(&[]) };
+            let theirs = first.map_err(|error| Halt::BadBatch(error.to_string()))?.header;
+            if theirs.base_offset >= end && !source.is_suspect {
+                // A cleaner has removed the batch, so only the leader epochs vouch for it.
+            } else if theirs.base_offset < end && theirs.partition_leader_epoch > ours.partition_leader_epoch {
+                return Err(Halt::Diverged(ours.base_offset.min(theirs.base_offset)));
+            } else if is_same_batch(ours, &theirs) {
+                rest = &records[theirs.size()..];
+            } else {
+                return Err(Halt::OtherRecords);
+            }
+            source.unconfirmed = None;
+        }
+        source.lag.observe(source_end, self.high_watermark, now);
+        let is_overdue = config.compact && source.lag.lag_ms(end, now) > config.delete_retention_ms;
+        if is_overdue && self.log.size_bytes() > 0 && has_cleaned_offsets(rest, end) {
+            return Err(Halt::MissedTombstones);
+        }
+        Ok(rest)
+    }
+
+    /// Appends what [`Partition::accept_from_source`] has returned.
+    pub fn append_from_source(
+        &mut self,
+        records: Payload<'_>,
+        source_start: Offset,
+        now: Now,
+    ) -> Result<FollowerAppend, AppendError> {
+        let Some(source) = self.source().filter(|source| source.unconfirmed.is_none()) else {
+            return Ok(FollowerAppend::default());
+        };
+        let epoch_max = source.leader_epoch.min(self.leader_epoch());
+        if source.follows_log_start {
+            self.leader_log_start = LeaderStart::requested(source_start);
+        }
+        self.before_append(now);
+        let appended = self.log.append_as_follower(records, epoch_max, now)?.is_some();
+        let high_watermark_moved = self.maybe_advance();
+        let log_start_moved = self.follow_log_start(now).map_err(AppendError::Storage)?;
+        Ok(FollowerAppend { appended, high_watermark_moved, log_start_moved, log_start_held: false })
+    }
+
+    /// Whether the leader should let its followers catch up before it fetches more.
+    pub fn is_far_ahead(&self) -> bool {
+        let (from, upto) = (self.high_watermark, self.log.written_end());
+        from < upto
+            && !self.is_under_min_isr()
+            && self.log.bytes_from(from, upto, None, UNREPLICATED_BYTES_MAX) >= UNREPLICATED_BYTES_MAX
+    }
+
+    /// The lowest log end among the followers in the ISR. It is `None` unless all of them have shown that their logs are prefixes of this one.
+    pub fn agreed_end(&self) -> Option<Offset> {
+        let mut followers = self.state.isr.iter().filter(|id| **id != self.local);
+        followers.try_fold(self.log.written_end(), |end, id| Some(end.min(self.follower_offsets(*id)?.end)))
+    }
+
+    /// A leader's own epoch begins in its log as soon as the log is no longer a copy.
+    pub(crate) fn begin_own_epoch(&mut self) -> Result<(), StorageError> {
+        if self.access == Access::Mirror { Ok(()) } else { self.log.assign_epoch_start(self.state.leader_epoch) }
+    }
+
+    /// A copy lacks its leader's epoch, so a follower or a consumer may know a later one than the log. That epoch has no records here.
+    #[cold]
+    pub(crate) fn end_of_later_epoch(&self, epoch: LeaderEpoch) -> Option<EpochEnd> {
+        let is_later = self.access == Access::Mirror && epoch.is_known() && epoch <= self.state.leader_epoch;
+        is_later
+            .then(|| EpochEnd { epoch: self.log.latest_epoch().unwrap_or(epoch), end_offset: self.log.end_offset() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_counts_from_the_last_contact_and_never_looks_shorter_than_it_is() {
+        let at = |mono_ms| Now { mono_ms, wall_ms: 0 };
+        let mut clock = LagClock::absent_since(-5_000);
+        (1..=1_000).for_each(|n| clock.observe(Offset(n), Offset::ZERO, at(n * 10)));
+        assert_eq!(clock.lag_ms(Offset::ZERO, at(10_000)), 15_000);
+        assert!((4_990..5_600).contains(&clock.lag_ms(Offset(500), at(10_000))));
+        assert_eq!(clock.lag_ms(Offset(1_000), at(20_000)), 0);
+        clock.interrupt(20_000);
+        clock.observe(Offset(1_001), Offset(1_000), at(90_000));
+        assert_eq!(clock.lag_ms(Offset(1_000), at(90_000)), 70_000);
+    }
+}
