@@ -32,8 +32,13 @@ pub fn properties(parsed: &Parsed) -> Result<Props, String> {
 
 pub fn connect_with(parsed: &Parsed, props: &Props) -> Result<Client, String> {
     let (addresses, advice) = addresses(parsed);
-    let mut settings = Settings::admin(&addresses, props).map_err(|error| format!("{error}. {advice}"))?;
-    settings.controllers = parsed.has("bootstrap-controller");
+    connect_to(&addresses, parsed.has("bootstrap-controller"), props, &advice)
+}
+
+/// `advice` is the sentence that follows an error about the addresses.
+pub fn connect_to(addresses: &str, are_controllers: bool, props: &Props, advice: &str) -> Result<Client, String> {
+    let mut settings = Settings::admin(addresses, props).map_err(|error| format!("{error}. {advice}"))?;
+    settings.controllers = are_controllers;
     let patience = props.get("socket.connection.setup.timeout.ms").map(|_| settings.connect_timeout);
     let mut client = Client::new(settings);
     match client.reach(patience) {

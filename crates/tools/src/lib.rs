@@ -40,6 +40,7 @@ mod leader_election;
 mod links;
 mod log_dirs;
 mod metadata_shell;
+pub mod mirror;
 mod moves;
 mod produce;
 mod producer_perf;
@@ -304,6 +305,13 @@ pub const TOOLS: &[Tool] = &[
         "compare the replicas of partitions",
         Jopt(&replica_verification::USAGE),
         replica_verification::main,
+    ),
+    tool(
+        "mirror",
+        "kafka-cluster-mirrors",
+        "copy another cluster's topics, switch over and fail back",
+        Argparse(&mirror::PROGRAM),
+        mirror::main,
     ),
     tool("produce", "", "send the lines of standard input to a topic", Argparse(&produce::PROGRAM), produce::main),
     tool("lag", "", "show how far groups are behind", Argparse(&lag::PROGRAM), lag::main),

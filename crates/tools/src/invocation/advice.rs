@@ -8,10 +8,11 @@ use crate::terminal::printable;
 const START: &str = "`zwirn ";
 
 /// Returns an option as a shell reads it, after a space.
-pub(super) fn shell_option(long: &str, value: &str) -> String {
+pub(crate) fn shell_option(long: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
     match value.chars().all(|c| c.is_ascii_alphanumeric() || "._-:/,".contains(c)) {
-        true => format!(" --{long} {value}"),
-        false => format!(" --{long} '{}'", printable(value).replace('\'', r"'\''")),
+        true => format!(" --{long}{separator}{value}"),
+        false => format!(" --{long}{separator}'{}'", printable(value).replace('\'', r"'\''")),
     }
 }
 

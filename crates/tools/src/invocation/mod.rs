@@ -11,7 +11,8 @@ pub use names::complete_names;
 
 use std::io::{self, Write};
 
-use advice::{AdviceWriter, shell_option};
+use advice::AdviceWriter;
+pub(crate) use advice::shell_option;
 
 use crate::Tool;
 use crate::argparse::{self, Kind};
@@ -244,7 +245,7 @@ impl<'a> CommandLine<'a> {
     /// Returns the options with which the command line has chosen its cluster, if its output is advice and not data.
     fn options_for_advice(&self) -> String {
         let has_advice =
-            ["why", "can-stop", "drain", "rebalance", "metadata", "verify", "lag"].contains(&self.tool.name);
+            ["why", "can-stop", "drain", "rebalance", "metadata", "verify", "lag", "mirror"].contains(&self.tool.name);
         let chosen = ["profile", "bootstrap-server", "bootstrap-controller", "command-config"];
         let given = self.options.iter().filter(|(long, _)| has_advice && !self.has("json") && chosen.contains(long));
         given.filter_map(|(long, value)| Some(shell_option(long, value.as_deref()?))).collect()

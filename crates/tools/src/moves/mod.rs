@@ -24,7 +24,7 @@ use crate::client::{Cancellation, Client, Election};
 use crate::progress::{Speed, is_watched, size};
 use crate::terminal::Terminal;
 use owner::{Job, Ownership};
-use report::counted;
+pub(crate) use report::counted;
 use survey::{Survey, Surveyor};
 
 const CONFIG: Option_ = value("command-config", "", "Properties file for the client.");

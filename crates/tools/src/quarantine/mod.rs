@@ -1,5 +1,6 @@
 //! `zwirn quarantine`: lists, reads, replays and deletes the records that brokers have taken out of their logs.
 
+mod failback;
 mod output;
 mod remote;
 mod replay;
@@ -22,7 +23,10 @@ use crate::bootstrap::{self, connect};
 use crate::client::Client;
 use crate::progress::Progress;
 use crate::terminal::Terminal;
+use failback::MirrorHistory;
+pub(crate) use failback::is_of_failback;
 use output::count;
+pub(crate) use output::id as entry_id;
 use remote::{Brokers, LivePartition};
 use salvage::Transactions;
 
@@ -70,6 +74,12 @@ pub(crate) const PROGRAM: Program = Program {
                     "",
                     "The topic to write to, which may be the original one. A missing topic is created.",
                 ),
+                selector(
+                    "to-bootstrap-server",
+                    "",
+                    "Writes to the cluster with these brokers, as after a mirror's failback.",
+                ),
+                value("to-command-config", "", "Properties file with the login for that cluster."),
                 flag("dry-run", "", "Counts the records and writes nothing."),
                 flag("include-undecided", "", "Also writes records of transactions whose outcome is unknown."),
                 flag(
@@ -96,6 +106,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     };
     if parsed.command != "list" && !parsed.has("topic") {
         return PROGRAM.refuse(args, "argument --topic is required", terminal);
+    } else if parsed.has("to-command-config") && !parsed.has("to-bootstrap-server") {
+        return PROGRAM.refuse(args, "argument --to-command-config needs --to-bootstrap-server", terminal);
     }
     let reasons = Reason::ALL.map(Reason::name);
     if let Some(unknown) = parsed.all("reason").iter().find(|name| !reasons.contains(&name.as_str())) {
@@ -126,6 +138,12 @@ pub(crate) fn retirement_warning(client: Client, broker: i32, is_alive: bool) ->
             "The quarantine of broker {broker} cannot be read. Check {command} before you wipe its disks."
         )),
     }
+}
+
+/// Returns the entries with the reason `lost-by-leader`, and a sentence for each broker that may have more.
+pub(crate) fn lost_entries(client: Client) -> Result<(Vec<EntryInfo>, Vec<String>), String> {
+    let listing = Brokers::new(client).list(None, None)?;
+    Ok((listing.entries.into_iter().filter(is_lost_by_leader).collect(), listing.warnings))
 }
 
 fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
@@ -196,14 +214,24 @@ fn by_partition(entries: &[EntryInfo]) -> impl Iterator<Item = &[EntryInfo]> {
 
 /// Returns for each entry the offset below which a user has deleted its records. The leader and the replicas on the entries'
 /// brokers tell it. If the leader tells only its log start, that counts too, except for records that it has expired early.
-fn deleted_ends(entries: &[EntryInfo], live: Option<&LivePartition<'_>>) -> Vec<i64> {
+fn deleted_ends(entries: &[EntryInfo], live: Option<&LivePartition<'_>>, history: &MirrorHistory) -> Vec<i64> {
     let local = |is_expired: bool| {
         entries.iter().filter(|entry| is_expired_by_leader(entry) == is_expired).map(|entry| entry.log_start).max()
     };
     let requested = live.and_then(|live| live.requested_start);
     let others = requested.or(live.map(|live| live.offsets.start)).max(local(false));
     let expired = requested.max(local(true));
-    entries.iter().map(|entry| if is_expired_by_leader(entry) { expired } else { others }.unwrap_or(0)).collect()
+    let end = |entry| match is_expired_by_leader(entry) {
+        true => expired,
+        // A copy follows its source's log start, and the source has other records at these offsets.
+        false if history.is_mirrored && is_lost_by_leader(entry) => None,
+        false => others,
+    };
+    entries.iter().map(|entry| end(entry).unwrap_or(0)).collect()
+}
+
+fn is_lost_by_leader(entry: &EntryInfo) -> bool {
+    entry.reason == Reason::LostByLeader.name()
 }
 
 fn is_expired_by_leader(entry: &EntryInfo) -> bool {
@@ -217,11 +245,12 @@ fn failure(entry: &EntryInfo, error: impl std::fmt::Display) -> String {
 fn show(parsed: &Parsed, brokers: &Brokers, entries: &[EntryInfo], terminal: &mut Terminal<'_>) -> Result<(), String> {
     // A metadata refresh forgets fenced brokers, so the client that reads the entries does not look for leaders.
     let mut client = connect(parsed)?;
+    let history = MirrorHistory::read(&mut client, None, entries, terminal);
     let open_file = |entry: &EntryInfo| brokers.open(entry);
     for entries in by_partition(entries) {
         let live = LivePartition::open(&mut client, &entries[0].topic, entries[0].partition)?;
         let mut transactions = Transactions::new(entries, &open_file);
-        for (entry, deleted_end) in entries.iter().zip(deleted_ends(entries, live.as_ref())) {
+        for (entry, deleted_end) in entries.iter().zip(deleted_ends(entries, live.as_ref(), &history)) {
             match output::show(entry, open_file(entry), deleted_end, &mut transactions, terminal.out) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 result => result.map_err(|error| failure(entry, error))?,

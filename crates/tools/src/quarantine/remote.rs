@@ -7,11 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES, PAGE_ENTRIES, Request, Response, TAG};
 use protocol::Offset;
-use protocol::enums::{list_offsets_timestamp, replica_id};
+use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use protocol::messages::{DescribeClusterRequest, FetchRequest, ListOffsetsRequest};
+use protocol::messages::{DescribeClusterRequest, FetchRequest, FetchResponse, ListOffsetsRequest};
 use protocol::records::{BatchHeader, Batches};
 use protocol::wire::UnknownTags;
 use storage::disposal::Permit;
@@ -19,7 +20,7 @@ use storage::{DiskFile, FileRef, LeaderStart};
 
 use super::output::escape;
 use crate::client::consumer::{EARLIEST, LATEST};
-use crate::client::{Client, ClientError, Target, Topics};
+use crate::client::{Answer, Client, ClientError, Target, Topics};
 
 const PARALLEL_BROKERS: usize = 16;
 
@@ -205,6 +206,14 @@ fn requested_start(
     Ok(field.and_then(|bytes| LeaderStart::from_tag(Offset(found.offset), bytes)).map(|start| start.requested.0))
 }
 
+fn partition_data<'a, 'b>(response: &'a FetchResponse<'b>) -> Result<&'a PartitionData<'b>, ClientError> {
+    let data = response.responses.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
+    match ErrorCode::from_i16(data.error_code) {
+        ErrorCode::None => Ok(data),
+        code => Err(ClientError::server(code, None)),
+    }
+}
+
 /// A partition as its leader serves it now.
 pub struct LivePartition<'a> {
     client: &'a mut Client,
@@ -260,8 +269,25 @@ impl<'a> LivePartition<'a> {
         Ok(offset < local_start.offset)
     }
 
-    fn fetch(&mut self, fetch_offset: i64) -> Result<(), ClientError> {
-        let (name, partition, max_bytes) = (self.topic, self.partition, PAGE_BYTES as i32);
+    /// Whether this log has aborted the transaction of one of its batches.
+    pub fn has_aborted(&mut self, header: &BatchHeader) -> Result<bool, ClientError> {
+        let offset = header.last_offset().0;
+        if !self.offsets.contains(&offset) {
+            return Ok(false);
+        }
+        let answer = self.request(offset, 1, isolation_level::READ_COMMITTED)?;
+        let response = answer.get()?;
+        let mut aborted = partition_data(&response)?.aborted_transactions.iter().flatten();
+        Ok(aborted.any(|txn| txn.producer_id == header.producer_id && txn.first_offset <= offset))
+    }
+
+    fn request(
+        &mut self,
+        fetch_offset: i64,
+        max_bytes: i32,
+        isolation_level: i8,
+    ) -> Result<Answer<FetchRequest<'a>>, ClientError> {
+        let (name, partition) = (self.topic, self.partition);
         let metadata = &self.client.metadata;
         let leader =
             metadata.leader(name, partition).ok_or(ClientError::server(ErrorCode::LeaderNotAvailable, None))?;
@@ -270,17 +296,18 @@ impl<'a> LivePartition<'a> {
             let wanted =
                 FetchPartition { partition, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
             let topic = FetchTopic { topic: name.into(), topic_id, partitions: vec![wanted], ..Default::default() };
-            FetchRequest { max_bytes, session_epoch: -1, topics: vec![topic], ..Default::default() }
+            FetchRequest { max_bytes, isolation_level, session_epoch: -1, topics: vec![topic], ..Default::default() }
         };
         // Apache Kafka answers a throttled fetch without any topic.
-        let answer = self.client.call("fetch", Target::Broker(leader), build, |response| {
+        self.client.call("fetch", Target::Broker(leader), build, |response| {
             if response.responses.is_empty() { ErrorCode::RequestTimedOut } else { ErrorCode::None }
-        })?;
+        })
+    }
+
+    fn fetch(&mut self, fetch_offset: i64) -> Result<(), ClientError> {
+        let answer = self.request(fetch_offset, PAGE_BYTES as i32, isolation_level::READ_UNCOMMITTED)?;
         let response = answer.get()?;
-        let data = response.responses.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
-        if data.error_code != 0 {
-            return Err(ClientError::server(ErrorCode::from_i16(data.error_code), None));
-        }
+        let data = partition_data(&response)?;
         if data.records.as_ref().is_none_or(|records| records.is_empty()) && self.is_remote(fetch_offset)? {
             let why = "remote storage is slow, or its fetch quota is used up; try again";
             return Err(ClientError::server(ErrorCode::RequestTimedOut, Some(why)));

@@ -5,16 +5,19 @@ use std::io;
 use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
+use metadata::mirror::Cut;
 use protocol::Offset;
 use protocol::records::{BatchHeader, Record, Scratch};
 use storage::quarantine::Reason;
 
+use super::failback::{MirrorHistory, is_of_failback, was_aborted, was_copied};
 use super::output::count;
 use super::remote::{Brokers, LivePartition};
 use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_id};
-use super::{by_partition, deleted_ends, failure};
+use super::target::shape;
+use super::{by_partition, deleted_ends, failure, is_lost_by_leader};
 use crate::argparse::Parsed;
-use crate::bootstrap::connect;
+use crate::bootstrap::{connect, connect_to};
 use crate::client::producer::{self, Config, Producer};
 use crate::client::{Client, ClientError, ConfigDescription, Topics};
 use crate::console_producer::producer_config;
@@ -54,6 +57,8 @@ pub struct BatchFilter<'a> {
     pub live: Option<LivePartition<'a>>,
     pub includes_undecided: bool,
     pub includes_compacted: bool,
+    /// The cut of the cluster that has taken the partition over.
+    pub cut: Option<&'a Cut>,
     pub visited: BTreeSet<BatchId>,
 }
 
@@ -64,7 +69,13 @@ impl BatchFilter<'_> {
         let in_log = match &mut self.live {
             Some(live) => {
                 let log_start = live.offsets.start;
-                fate(&mut |offset| live.batch_at(offset), log_start, header, places, is_damaged).map_err(failed)?
+                let found =
+                    fate(&mut |offset| live.batch_at(offset), log_start, header, places, is_damaged).map_err(failed)?;
+                let cut = self.cut.filter(|cut| is_of_failback(entry, cut));
+                match is_lost_by_leader(entry) {
+                    true => was_delivered(live, header, found.is_some(), cut).map_err(failed)?.then_some(Skip::Present),
+                    false => found,
+                }
             }
             None => None,
         };
@@ -85,6 +96,21 @@ impl BatchFilter<'_> {
             _ => None,
         })
     }
+}
+
+/// Whether consumers could read a batch in the live log. A failover may have aborted a transaction there that the old source has committed.
+fn was_delivered(
+    live: &mut LivePartition<'_>,
+    header: &BatchHeader,
+    is_present: bool,
+    cut: Option<&Cut>,
+) -> Result<bool, ClientError> {
+    let found = live.batch_at(header.last_offset().0)?;
+    let is_present = cut.map_or(is_present, |cut| was_copied(header, cut, found));
+    if !is_present || !header.is_transactional() {
+        return Ok(is_present);
+    }
+    Ok(!cut.and_then(|cut| was_aborted(header, cut)).map_or_else(|| live.has_aborted(header), Ok)?)
 }
 
 /// The last offsets that a batch may have had, because no checksum covers its offset. `before` is the end of the previous batch in its
@@ -143,6 +169,7 @@ struct Replay<'a> {
     /// `None` in a dry run.
     producer: Option<Producer>,
     keeps_partitions: bool,
+    history: &'a MirrorHistory,
     written: u64,
     /// Retention is about to delete the records with an earlier timestamp.
     expiry_ms: Option<i64>,
@@ -158,28 +185,41 @@ pub fn run(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
     let (source, target) = (parsed.get("topic").unwrap_or_default(), parsed.get("to-topic").unwrap_or_default());
-    let mut client = connect(parsed)?;
-    client.refresh("metadata", Topics::Named(&[source, target]), false).map_err(|error| error.to_string())?;
-    if source == target && !parsed.has("overwrite-keys") {
-        check_not_compacted(&mut client, source, entries)?;
+    let address = parsed.get("to-bootstrap-server");
+    let file = parsed.get(if address.is_some() { "to-command-config" } else { "command-config" });
+    let props = file.map(Props::load).transpose()?.unwrap_or_default();
+    let mut local = connect(parsed)?;
+    let mut other =
+        address.map(|address| connect_to(address, false, &props, "Check --to-bootstrap-server.")).transpose()?;
+    for client in other.iter_mut().chain([&mut local]) {
+        client.refresh("metadata", Topics::Named(&[source, target]), false).map_err(|error| error.to_string())?;
     }
+    let history = MirrorHistory::read(&mut local, other.as_mut(), entries, terminal);
+    let is_original = source == target && (other.is_none() || history.follows_target);
+    let of_source = shape(&local, source);
+    let client = other.as_mut().unwrap_or(&mut local);
     let exists = client.metadata.partition(target, 0).is_some();
-    let expiry_ms = exists.then(|| super::target::check_retention(&mut client, target, terminal)).flatten();
-    if source != target {
-        super::target::prepare(&mut client, (source, target), parsed, terminal)?;
+    if source == target && (exists || is_original) && !parsed.has("overwrite-keys") {
+        check_not_compacted(client, source, entries)?;
     }
-    let partitions = |topic: &str| client.metadata.topics.get(topic).map_or(0, |topic| topic.partitions.len());
-    let producer = Producer::new(client.settings.clone(), config(parsed)?);
+    let expiry_ms = exists.then(|| super::target::check_retention(client, target, terminal)).flatten();
+    if !is_original {
+        super::target::prepare(client, of_source, target, parsed, terminal)?;
+    }
+    let producer = Producer::new(client.settings.clone(), config(&props)?);
     let mut replay = Replay {
         target,
         producer: (!parsed.has("dry-run")).then_some(producer),
-        keeps_partitions: partitions(target) > 0 && partitions(target) == partitions(source),
+        keeps_partitions: shape(client, target).zip(of_source).is_some_and(|(target, source)| target.0 == source.0),
+        history: &history,
         written: 0,
         expiry_ms,
         expiring: 0,
         skipped: BTreeMap::new(),
         damaged_bytes: 0,
     };
+    // A copy may not have caught up, so its source says which records exist.
+    let mut client = other.filter(|_| history.follows_target).unwrap_or(local);
     let result = by_partition(entries).try_for_each(|entries| replay.partition(parsed, &mut client, brokers, entries));
     replay.producer.iter_mut().for_each(Producer::flush);
     let flushed = replay.collect_acks().map_err(|error| error.to_string());
@@ -213,9 +253,8 @@ fn check_not_compacted(client: &mut Client, topic: &str, entries: &[EntryInfo]) 
     ))
 }
 
-fn config(parsed: &Parsed) -> Result<Config, String> {
-    let props = parsed.get("command-config").map(Props::load).transpose()?.unwrap_or_default();
-    let config = producer_config(&props)?;
+fn config(props: &Props) -> Result<Config, String> {
+    let config = producer_config(props)?;
     // A broker has accepted each record once, so only the target topic limits its size. The operator purges the entries
     // on the strength of the report, so it counts only records that all in-sync replicas have.
     Ok(Config {
@@ -242,13 +281,14 @@ impl Replay<'_> {
                 "{topic}-{partition} has no leader that could say which records it still has; --include-present replays all"
             ));
         }
-        let deleted_ends = deleted_ends(entries, live.as_ref());
+        let deleted_ends = deleted_ends(entries, live.as_ref(), self.history);
         let open_file = |entry: &EntryInfo| brokers.open(entry);
         let mut filter = BatchFilter {
             transactions: Transactions::new(entries, &open_file),
             live: live.filter(|_| !parsed.has("include-present")),
             includes_undecided: parsed.has("include-undecided"),
             includes_compacted: parsed.has("overwrite-keys") || self.target != topic,
+            cut: self.history.cuts.get(partition),
             visited: BTreeSet::new(),
         };
         entries.iter().zip(deleted_ends).try_for_each(|(entry, deleted_end)| {

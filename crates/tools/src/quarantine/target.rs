@@ -44,20 +44,23 @@ pub fn replica_settings(client: &mut Client, topic: &str) -> Vec<Vec<ConfigDescr
     }
 }
 
-/// Creates the target if it is missing, and refuses one that a single disk could lose.
+/// Returns a topic's number of partitions, and their lowest number of replicas.
+pub fn shape(client: &Client, topic: &str) -> Option<(usize, usize)> {
+    let partitions = &client.metadata.topics.get(topic)?.partitions;
+    Some((partitions.len(), partitions.values().map(|partition| partition.replicas.len()).min()?))
+}
+
+/// Creates the target if it is missing, and refuses one that a single disk could lose. `source` is the shape of the entries' topic.
 pub fn prepare(
     client: &mut Client,
-    (source, target): (&str, &str),
+    source: Option<(usize, usize)>,
+    target: &str,
     parsed: &Parsed,
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
     let brokers = client.describe_cluster(true).map_err(|error| error.to_string())?.nodes;
-    let shape = |topic: &str| {
-        let partitions = &client.metadata.topics.get(topic)?.partitions;
-        Some((partitions.len(), partitions.values().map(|partition| partition.replicas.len()).min()?))
-    };
-    let (partitions, of_source) = shape(source).unwrap_or((1, 1));
-    let existing = shape(target).map(|(_, replicas)| replicas);
+    let (partitions, of_source) = source.unwrap_or((1, 1));
+    let existing = shape(client, target).map(|(_, replicas)| replicas);
     let live = brokers.iter().filter(|broker| !broker.fenced).count();
     let least = if brokers.len() > 1 && !parsed.has("allow-one-replica") { 2 } else { 1 };
     let is_dry_run = parsed.has("dry-run");

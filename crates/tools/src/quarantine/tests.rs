@@ -1,3 +1,4 @@
+use metadata::mirror::{Cut, OpenTransaction};
 use protocol::records::{
     Batch, BatchBuilder, BatchHeader, BatchSpec, ControlRecordType, end_txn_marker, set_base_offset,
 };
@@ -59,6 +60,7 @@ impl Fixture {
             live: None,
             includes_undecided,
             includes_compacted: false,
+            cut: None,
             visited: Default::default(),
         };
         let mut skips = Vec::new();
@@ -150,6 +152,27 @@ fn a_lowered_offset_is_corrected_and_a_raised_one_moves_no_other_batch() {
         }
         assert_eq!(offsets, expected);
     }
+}
+
+#[test]
+fn a_mirrors_cut_decides_about_batches_that_the_log_no_longer_shows() {
+    let header = |offset| BatchHeader { crc: offset as u32, ..Batch::parse(&txn(offset)).unwrap().header };
+    let (offset, aborted) = (Offset(9), vec![OpenTransaction { producer_id: 7, first_offset: Offset(5) }]);
+    let cut = Cut {
+        offset,
+        promotion_epoch: LeaderEpoch(9),
+        source_end: offset,
+        is_complete: true,
+        aborted_count: 2,
+        aborted,
+    };
+    let was_copied = |offset, found| failback::was_copied(&header(offset), &cut, found);
+    assert!(was_copied(8, None) && was_copied(3, Some(header(6))) && !was_copied(9, None));
+    assert!(!was_copied(3, Some(BatchHeader { crc: 0, ..header(3) })), "the old source has used the offset again");
+    let batches = [header(4), header(5), BatchHeader { producer_id: 8, ..header(6) }];
+    assert_eq!(batches.map(|header| failback::was_aborted(&header, &cut)), [Some(false), Some(true), None]);
+    let entry = EntryInfo { reason: "lost-by-leader".to_owned(), log_start: 50, ..Default::default() };
+    assert_eq!(deleted_ends(&[entry], None, &MirrorHistory { is_mirrored: true, ..Default::default() }), [0]);
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub fn judge(facts: &Facts, report: &mut Report) {
     directories(facts, report);
     groups(facts, report);
     security(facts, report);
+    facts.mirrors.iter().for_each(|name| report.note_mirror(name));
     settings(facts, report);
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use metadata::mirror::{Query, TopicReport};
 use protocol::error::ErrorCode;
 use security::acl::AclFilter;
 
@@ -11,6 +12,7 @@ use crate::client::{
     Client, ClientError, Cluster, ConfigDescription, ConfigEntry, FeatureLevels, LogDir, Quorum, Resource,
     TopicDescription,
 };
+use crate::mirror::{is_copy, try_fetch_report};
 
 /// The number of topics in one request.
 const TOPICS_PER_REQUEST: usize = 500;
@@ -29,6 +31,8 @@ pub struct Facts {
     pub acls: usize,
     pub scram_users: Vec<String>,
     pub metric_subscriptions: usize,
+    /// The mirrors that run or keep a topic read-only.
+    pub mirrors: Vec<String>,
     /// The requests that failed, each with its error.
     pub unanswered: Vec<(&'static str, String)>,
 }
@@ -77,6 +81,7 @@ pub fn ask(client: &mut Client) -> Result<Facts, ClientError> {
         acls,
         scram_users,
         metric_subscriptions,
+        mirrors: keep(&mut unanswered, "mirrors", active_mirrors(client)),
         unanswered,
     })
 }
@@ -92,6 +97,13 @@ fn keep<T: Default, E: fmt::Display>(
         }
         T::default()
     })
+}
+
+fn active_mirrors(client: &mut Client) -> Result<Vec<String>, String> {
+    let is_read_only = |t: &TopicReport| is_copy(t) || t.is_fenced || t.cuts.values().any(|cut| !cut.is_complete);
+    let mut mirrors = try_fetch_report(client, &Query::default())?.unwrap_or_default().mirrors;
+    mirrors.retain(|_, mirror| mirror.is_running || mirror.topics.values().any(is_read_only));
+    Ok(mirrors.into_keys().collect())
 }
 
 /// Counts the ACLs. A cluster without an authorizer has none.

@@ -62,6 +62,7 @@ fn facts() -> Facts {
         acls: 0,
         scram_users: vec!["alice".into()],
         metric_subscriptions: 0,
+        mirrors: vec![],
         unanswered: vec![],
     };
     set_topic(&mut facts, "min.insync.replicas", "2");

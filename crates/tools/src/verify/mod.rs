@@ -1,5 +1,6 @@
 //! `zwirn verify` tells whether all replicas hold the same committed records, and whether the remote ones can be read (docs/repair.md).
 
+mod mirror;
 mod output;
 mod reader;
 
@@ -17,14 +18,18 @@ use crate::bootstrap::{self, connect};
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::{Client, Topics};
 use crate::progress::{Progress, size};
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 use output::{Summary, UNKNOWN};
 use reader::{ReadFailure, ReplicaReader};
 
 pub(crate) const PROGRAM: Program = Program {
     name: "verify",
     about: "Checks that all replicas hold the same committed records, and reads those in remote storage. Exit code: 0 yes, 1 no, 2 unknown.",
-    examples: &["zwirn verify", "zwirn verify --topic orders --max-bytes-per-second 100000000"],
+    examples: &[
+        "zwirn verify",
+        "zwirn verify --topic orders --max-bytes-per-second 100000000",
+        "zwirn verify --mirror dr",
+    ],
     options: &[
         bootstrap::SERVER,
         value("command-config", "", "Properties file for the client."),
@@ -35,6 +40,8 @@ pub(crate) const PROGRAM: Program = Program {
         ),
         selector("partition", "", "Compares only this partition of the topics."),
         value("max-bytes-per-second", "", "The read rate of all replicas together. The default is 20 MiB/s."),
+        selector("mirror", "", "Compares the topics of this mirror with their source instead."),
+        value("source-config", "", "Properties file with the login for the mirror's source."),
         flag("json", "", "Prints one JSON object per partition."),
     ],
     commands: &[],
@@ -109,6 +116,10 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let rate = parsed.number("max-bytes-per-second")?.unwrap_or(DEFAULT_BYTES_PER_SECOND);
     if rate == 0 {
         return Err("--max-bytes-per-second must be at least 1".to_owned());
+    } else if parsed.has("mirror") {
+        return mirror::run(parsed, rate, terminal).map_err(printable);
+    } else if parsed.has("source-config") {
+        return Err("--source-config needs --mirror".to_owned());
     }
     let partition = parsed.number("partition")?;
     let mut client = connect(parsed)?;
@@ -335,10 +346,15 @@ impl Verifier {
     fn check_cleaner_offsets(&mut self, partition: i32, layout: &Layout, report: &mut Report) {
         let ask = |broker: &i32| self.reader.was_cleaned(*broker, layout.topic_id, partition, layout.leader_epoch);
         let answers: Vec<Option<bool>> = layout.brokers.iter().map(ask).collect();
-        if answers.contains(&Some(true)) {
-            report.unexplained.clear();
-        } else if !answers.contains(&None) {
-            report.rule_out_compaction();
-        }
+        apply_cleaner_offsets(&answers, report);
+    }
+}
+
+/// Each answer says whether a replica has a cleaner offset.
+fn apply_cleaner_offsets(answers: &[Option<bool>], report: &mut Report) {
+    if answers.contains(&Some(true)) {
+        report.unexplained.clear();
+    } else if !answers.contains(&None) {
+        report.rule_out_compaction();
     }
 }

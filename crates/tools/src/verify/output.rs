@@ -10,7 +10,7 @@ use storage::compare::{Difference, DifferenceKind, Report, UnreadRange};
 use super::Target;
 use crate::progress::size;
 
-const DIFFERENT: u8 = 1;
+pub const DIFFERENT: u8 = 1;
 pub const UNKNOWN: u8 = 2;
 const REMOTE_REMEDY: &str = "`zwirn why` names the cause, and `zwirn storage remote verify -c server.properties` names the missing and damaged objects.";
 

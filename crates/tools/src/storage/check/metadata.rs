@@ -318,6 +318,8 @@ impl Cluster {
             report.note("access control", what);
         }
         report.note_scram_names(image.scram.keys().map(|(user, _)| user.as_str()));
+        let running = image.mirrors.settings.keys().map(String::as_str).filter(|name| image.mirrors.is_running(name));
+        BTreeSet::from_iter(running.chain(image.mirrors.any_active())).iter().for_each(|name| report.note_mirror(name));
         if !image.tokens.is_empty() {
             let what = format!("{}, which are valid if delegation.token.secret.key is set", image.tokens.len());
             report.note("delegation tokens", what);

@@ -117,6 +117,12 @@ impl Report {
         }
     }
 
+    /// Notes a mirror that runs or keeps a topic read-only.
+    pub fn note_mirror(&mut self, name: &str) {
+        let what = "it blocks the way back, because Apache Kafka would accept writes to its topics; switch over or fail over first";
+        self.note(format!("mirror {}", name.escape_debug()), what);
+    }
+
     pub fn worst(&self) -> Verdict {
         self.lines.iter().map(|line| line.verdict).max().unwrap_or(Verdict::Ok)
     }

@@ -1,0 +1,178 @@
+//! One side of a mirror: the connection, the commands, and the waiting for their effects.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
+use metadata::mirror::{Action, Command, CommandResult, MirrorReport, Query, Report, Wire};
+use protocol::error::ErrorCode;
+
+use super::output::grouped;
+use super::reports::{ReportReader, UNSUPPORTED};
+use super::settings::{has_login, load};
+use super::wait::{Interrupt, POLL_MIN, poll};
+use crate::argparse::Parsed;
+use crate::bootstrap;
+use crate::client::{Client, ClientError, Settings, Target, Topic, Topics};
+use crate::props::Props;
+
+/// A call must end soon enough for a switchover to keep its timeout.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+const TOPICS_PER_REQUEST: usize = 500;
+
+pub(crate) struct Cluster {
+    pub client: Client,
+    pub id: String,
+    /// The mirror's name, or nothing for all mirrors.
+    pub(super) name: String,
+    reader: ReportReader,
+}
+
+impl Cluster {
+    fn new(mut client: Client, name: &str, props: &Props) -> Result<Cluster, ClientError> {
+        client.settings.warn_as = None;
+        if props.get("request.timeout.ms").or(props.get("default.api.timeout.ms")).is_none() {
+            (client.settings.api_timeout, client.settings.request_timeout) = (CALL_TIMEOUT, REQUEST_TIMEOUT);
+        }
+        // A single attempt keeps the cause of a failure, which the retries would report as a timeout.
+        let first = client.refresh_once(Topics::None, false);
+        first.or_else(|error| client.refresh("metadata", Topics::None, false).map_err(|_| error))?;
+        let id = client.metadata.cluster_id.clone().unwrap_or_default();
+        Ok(Cluster { client, id, name: name.to_owned(), reader: ReportReader::default() })
+    }
+
+    /// Connects to the cluster of `--bootstrap-server`.
+    pub fn local(parsed: &Parsed) -> Result<Cluster, String> {
+        let props = bootstrap::properties(parsed)?;
+        let client = bootstrap::connect_with(parsed, &props)?;
+        Cluster::new(client, parsed.get("mirror").unwrap_or_default(), &props).map_err(|error| error.to_string())
+    }
+
+    /// Connects to the other cluster with nothing but these properties.
+    pub(super) fn remote(name: &str, values: &BTreeMap<String, String>) -> Result<Cluster, ClientError> {
+        let mut props = Props::default();
+        values.iter().for_each(|(key, value)| props.set(key, value));
+        let settings = Settings::admin(props.get(BOOTSTRAP_SERVERS).unwrap_or_default(), &props)?;
+        let mut client = Client::new(Settings { warn_as: None, ..settings });
+        client.reach(None)?;
+        Cluster::new(client, name, &props)
+    }
+
+    /// Connects to a mirror's source with `--source-config`, which may also have another address.
+    pub fn source(&self, mirror: &MirrorReport, parsed: &Parsed) -> Result<Cluster, String> {
+        if has_login(mirror) && !parsed.has("source-config") {
+            return Err("the source needs TLS or a login; pass a client's properties with --source-config".to_owned());
+        }
+        let mut values = load(parsed.get("source-config"))?;
+        let stored = mirror.setting(BOOTSTRAP_SERVERS).unwrap_or_default();
+        let address = values.entry(BOOTSTRAP_SERVERS.to_owned()).or_insert(stored.to_owned()).clone();
+        let source = Cluster::remote(&self.name, &values);
+        let source = source.map_err(|error| format!("the connection to the source at {address} failed: {error}"))?;
+        match mirror.setting(SOURCE_CLUSTER_ID).unwrap_or_default() {
+            id if id == source.id => Ok(source),
+            id => Err(format!("the cluster at {address} has the id {}, but the mirror's source is {id}", source.id)),
+        }
+    }
+
+    pub(super) fn silent_brokers(&self) -> impl Iterator<Item = (&i32, &ClientError)> {
+        self.reader.failures().iter()
+    }
+
+    /// Whether all brokers support mirrors.
+    pub(super) fn is_zwirn(&mut self) -> Result<bool, String> {
+        let report = self.reader.fetch(&mut self.client, &Query::default())?;
+        Ok(report.is_some() && !self.silent_brokers().any(|(_, error)| error.is_unsupported_version()))
+    }
+
+    pub(super) fn query(&mut self, query: Query) -> Result<Report, String> {
+        let query = Query { mirror: Some(self.name.clone()).filter(|name| !name.is_empty()), ..query };
+        self.reader.fetch(&mut self.client, &query)?.ok_or_else(|| UNSUPPORTED.to_owned())
+    }
+
+    /// The report is empty if the cluster has neither the mirror nor fences in its name.
+    pub(super) fn report(&mut self) -> Result<MirrorReport, String> {
+        Ok(self.query(Query::default())?.mirrors.remove(&self.name).unwrap_or_default())
+    }
+
+    /// Returns the report of a mirror that must exist.
+    pub fn mirror(&mut self) -> Result<MirrorReport, String> {
+        let mirror = Some(self.report()?).filter(|mirror| !mirror.settings.is_empty());
+        mirror.ok_or_else(|| format!("the cluster {} has no mirror {}", self.id, self.name))
+    }
+
+    /// Waits until the reports show every command that the controller has received.
+    pub(super) fn await_metadata(&mut self) -> Result<(), String> {
+        self.send(Action::Unfence(Some(Vec::new())))?;
+        let end = self.client.describe_quorum().map_err(|error| error.to_string())?.high_watermark;
+        poll(CALL_TIMEOUT, || match self.query(Query::default())?.metadata_offset.0 >= end - 1 {
+            true => Ok(()),
+            false => Err("the brokers' metadata lag behind the controller".to_owned()),
+        })
+    }
+
+    /// Makes the brokers copy the source's topics and groups now, and waits for the end of that round.
+    pub(super) fn await_round(&mut self, timeout: Duration, interrupt: &Interrupt) -> Result<MirrorReport, String> {
+        let start = Instant::now();
+        // The margin keeps rounding and jitter from making the new round look older than `start`.
+        std::thread::sleep(POLL_MIN);
+        self.query(Query { refreshes: true, ..Query::default() })?;
+        interrupt.poll(timeout, || {
+            let (elapsed_ms, mirror) = (start.elapsed().as_millis() as i64, self.mirror()?);
+            if mirror.sync_age_ms.is_some_and(|age_ms| age_ms < elapsed_ms) {
+                return Ok(mirror);
+            }
+            let silent = self.silent_brokers().map(|(id, error)| format!("broker {id} does not answer: {error}"));
+            let cause = silent.chain(mirror.problems).next();
+            Err(cause.unwrap_or("the brokers have not copied the source's topics and groups yet".to_owned()))
+        })
+    }
+
+    /// After an error the command may still have taken effect.
+    pub(super) fn send(&mut self, action: Action) -> Result<(), String> {
+        let request = Command { mirror: self.name.clone(), action }.to_request();
+        let unknown = |why: String| format!("the controller has not confirmed the change ({why})");
+        loop {
+            let answer = self.client.call(
+                "mirror",
+                Target::Any,
+                |_| request.clone(),
+                |response| {
+                    if CommandResult::is_in(&response.unknown_tags) {
+                        ErrorCode::None
+                    } else {
+                        ErrorCode::RequestTimedOut
+                    }
+                },
+            );
+            let result = answer.and_then(|answer| Ok(CommandResult::from_tags(&answer.get()?.unknown_tags)));
+            match result.map_err(|error| unknown(error.to_string()))? {
+                None => return Err(unknown("it is unavailable, or runs Apache Kafka or an older Zwirn".to_owned())),
+                Some(CommandResult { error: Some(error), .. }) => return Err(error),
+                Some(result) if result.is_partial => {}
+                Some(result) if result.refused.is_empty() => return Ok(()),
+                Some(result) => return Err(grouped(result.refused).join("; ")),
+            }
+        }
+    }
+
+    /// Returns the topics that exist now.
+    pub fn topics(&mut self) -> Result<BTreeMap<String, Topic>, String> {
+        self.client.metadata.topics.clear();
+        self.client.refresh("metadata", Topics::All, false).map_err(|error| error.to_string())?;
+        Ok(self.client.metadata.topics.clone())
+    }
+
+    /// Returns those of the topics whose setting `key` contains `word`.
+    pub(super) fn topics_with(&mut self, names: &[String], key: &str, word: &str) -> Result<Vec<String>, String> {
+        let mut found = Vec::new();
+        for names in names.chunks(TOPICS_PER_REQUEST) {
+            let configs = self.client.topic_configs(names);
+            for (name, entries) in configs.map_err(|error| format!("the topics' {key} cannot be read: {error}"))? {
+                let value = entries.into_iter().find(|entry| entry.name == key).and_then(|entry| entry.value);
+                found.extend(value.is_some_and(|value| value.to_lowercase().contains(word)).then_some(name));
+            }
+        }
+        Ok(found)
+    }
+}

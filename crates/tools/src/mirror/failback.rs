@@ -1,0 +1,174 @@
+//! Makes the old source follow the cluster that has taken over in a failover.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chronicle::quarantine::EntryInfo;
+use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
+use metadata::mirror::{Action, MirrorReport, MirrorSettings, TopicReport};
+
+use super::failover::{cuts, require_stopped};
+use super::groups::GroupOffsets;
+use super::output::{grouped, listed, warn};
+use super::reverse::{Reversal, await_mirroring};
+use super::wait::Interrupt;
+use super::{Cluster, Scope, is_copy, require_final, require_visible, settings};
+use crate::argparse::Parsed;
+use crate::client::Topic;
+use crate::invocation::shell_option;
+use crate::moves::counted;
+use crate::terminal::Terminal;
+use crate::{bootstrap, quarantine};
+
+pub fn run(
+    old: &mut Cluster,
+    parsed: &Parsed,
+    scope: &Scope,
+    timeout: Duration,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let existing = old.report()?;
+    let mut given = settings::read(parsed, "mirror-config", &[("from", BOOTSTRAP_SERVERS)], terminal)?;
+    let new = settings::probe(&old.name, &given, terminal)?;
+    let mut new = new.ok_or("a failback must read the cuts from the cluster that has taken over")?;
+    given.insert(SOURCE_CLUSTER_ID.to_owned(), new.id.clone());
+    // The mirror gets the login that has just worked, and not a stored one.
+    given.entry(settings::PROTOCOL.to_owned()).or_insert("PLAINTEXT".to_owned());
+    let mut forward = scope.select(new.mirror()?)?;
+    if forward.setting(SOURCE_CLUSTER_ID) != Some(&old.id) {
+        return Err(format!("this cluster, {}, is not the source of the mirror {} at --from", old.id, old.name));
+    }
+    require_visible(&forward).and(require_visible(&existing))?;
+    forward.topics.retain(|_, topic| !is_copy(topic));
+    if forward.topics.is_empty() {
+        return Err("no selected topic has failed over to the cluster at --from".to_owned());
+    }
+    let local = old.topics()?;
+    let is_reversed = |name: &str, id| existing.topics.get(name).is_some_and(|own| is_copy(own) && own.source_id == id);
+    let mut pending = forward.clone();
+    pending.topics.retain(|name, topic| local.contains_key(name) && !is_reversed(name, topic.id));
+    let obstacles = grouped(pending.topics.iter().filter_map(|(name, topic)| {
+        Some((name.clone(), check_topic(name, topic, &local[name], existing.topics.get(name)).err()?))
+    }));
+    if !obstacles.is_empty() {
+        return Err(format!("{}. Nothing has changed; --topics can leave topics out", obstacles.join("; ")));
+    }
+    let reversal = Reversal { given, existing, is_whole: scope.is_whole() && !forward.is_running };
+    reversal.check(old, &forward)?;
+    stop_writes(old, &pending, &reversal.existing, timeout, terminal)?;
+    let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
+    GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
+    let result = reversal.apply(old, &forward).and_then(|()| await_mirroring(old, &forward, timeout));
+    result.map_err(|why| format!("{why}. The topics are read-only here; run the command again to finish"))?;
+    terminal.row(format_args!(
+        "Failed back: this cluster mirrors {} of {}.",
+        counted(forward.topics.len(), "topic"),
+        new.id
+    ));
+    let selection = MirrorSettings::parse(&settings::stored(&forward))?;
+    let left = Vec::from_iter(
+        local.keys().filter(|name| selection.selects_topic(name) && !forward.topics.contains_key(*name)),
+    );
+    let left =
+        Vec::from_iter(left.into_iter().filter(|name| !reversal.existing.topics.get(*name).is_some_and(is_copy)));
+    if reversal.is_whole && !left.is_empty() {
+        warn(
+            terminal,
+            format_args!("the other cluster has no copy of these topics, so they stay writable here: {}", listed(left)),
+        );
+    }
+    print_replays(old, &forward, &replay_options(parsed, &reversal.given[BOOTSTRAP_SERVERS]), terminal)
+}
+
+/// `own` is the topic in the old source's mirror of the same name.
+pub fn check_topic(name: &str, promoted: &TopicReport, local: &Topic, own: Option<&TopicReport>) -> Result<(), String> {
+    let promotion = |topic: &TopicReport| topic.cuts.values().map(|cut| cut.promotion_epoch).max();
+    require_stopped(name, promoted)?;
+    if promoted.source_id != local.id {
+        Err("the other cluster has copied an earlier topic of that name".to_owned())
+    } else if own.and_then(promotion) > promotion(promoted) {
+        Err("this cluster has taken over last, so the failback must run against the other one".to_owned())
+    } else if let Some(number) = local.partitions.keys().find(|number| !promoted.cuts.contains_key(number)) {
+        Err(format!("the other cluster has never copied partition {number}"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The quarantine must get the marker of each transaction, or a replay could not tell its outcome.
+fn stop_writes(
+    old: &mut Cluster,
+    pending: &MirrorReport,
+    before: &MirrorReport,
+    timeout: Duration,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let open = pending.topics.iter().filter(|(name, _)| !before.topics.get(*name).is_some_and(|own| own.is_fenced));
+    let ids = Vec::from_iter(open.map(|(_, topic)| topic.source_id));
+    let interrupt = Interrupt::on_signals();
+    let wait = |old: &mut Cluster, timeout| {
+        interrupt.poll(timeout, || {
+            let report = old.report()?;
+            pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))
+        })
+    };
+    old.send(Action::Fence(ids.clone()))?;
+    let result = wait(old, Duration::from_secs(1)).or_else(|why| {
+        terminal.row(format_args!("The failback waits up to {} s, because {why}.", timeout.as_secs()));
+        let _ = terminal.out.flush();
+        wait(old, timeout)
+    });
+    result.map_err(|why| match old.send(Action::Unfence(Some(ids))) {
+        Ok(()) => format!("{why}. Nothing has changed"),
+        Err(error) => format!("{why}. The topics stay read-only, because {error}"),
+    })
+}
+
+fn replay_options(parsed: &Parsed, target: &str) -> String {
+    let own = bootstrap::addresses(parsed).0;
+    let options = [
+        ("bootstrap-server", Some(own.as_str())),
+        ("command-config", parsed.get("command-config")),
+        ("to-bootstrap-server", Some(target)),
+        ("to-command-config", parsed.get("mirror-config")),
+    ];
+    options.into_iter().filter_map(|(long, value)| Some(shell_option(long, value?))).collect()
+}
+
+fn print_replays(
+    old: &Cluster,
+    forward: &MirrorReport,
+    options: &str,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let (entries, warnings) = quarantine::lost_entries(old.client.with_short_timeouts())?;
+    warnings.iter().for_each(|warning| warn(terminal, warning));
+    let mut commands = Vec::new();
+    for (name, topic) in &forward.topics {
+        let is_new = |entry: &&EntryInfo| {
+            topic.cuts.get(&entry.partition).is_some_and(|cut| quarantine::is_of_failback(entry, cut))
+        };
+        let (new, older): (Vec<_>, Vec<_>) = entries.iter().filter(|entry| entry.topic == *name).partition(is_new);
+        let mut ranges = BTreeMap::new();
+        for entry in &new {
+            let (first, last) = ranges.entry(entry.partition).or_insert((i64::MAX, 0));
+            (*first, *last) = (entry.first_offset.min(*first), entry.last_offset.max(*last));
+        }
+        for (number, (first, last)) in &ranges {
+            terminal.row(format_args!("The quarantine has the offsets {first} to {last} of {name}-{number}."));
+        }
+        // The older entries may have been replayed already.
+        let selection: String = match older.is_empty() {
+            true => shell_option("reason", "lost-by-leader"),
+            false => new.iter().map(|entry| shell_option("entry", &quarantine::entry_id(entry))).collect(),
+        };
+        let [from, to] = ["topic", "to-topic"].map(|long| shell_option(long, name));
+        commands.extend((!new.is_empty()).then(|| format!("  zwirn quarantine replay{options}{from}{to}{selection}")));
+    }
+    terminal.row(match commands.is_empty() {
+        true => "No broker reports quarantined records beyond the cut.",
+        false => "Run each of these commands once to deliver the records. The login for the other cluster needs Write.",
+    });
+    commands.iter().for_each(|command| terminal.row(command));
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Turns a former source into the mirror of the cluster that has taken over. A switchover and a failback both end this way.
+
+use std::time::Duration;
+
+use metadata::mirror::settings::*;
+use metadata::mirror::{Action, MirrorReport, PartitionState, ReversedTopic};
+use protocol::error::ErrorCode;
+use security::acl::AclFilter;
+
+use super::output::listed;
+use super::settings::{self, Values};
+use super::wait::poll;
+use super::{Cluster, require_state};
+
+const SELECTION: [&str; 6] =
+    [TOPICS_INCLUDE, TOPICS_EXCLUDE, GROUPS_INCLUDE, GROUPS_EXCLUDE, ACLS_INCLUDE, ACLS_EXCLUDE];
+
+pub struct Reversal {
+    /// The settings from the user, with the address and the id of the new source.
+    pub given: Values,
+    /// The old source's mirror of that name, which may be empty.
+    pub existing: MirrorReport,
+    /// The forward mirror ends, so the reverse one takes over its selection.
+    pub is_whole: bool,
+}
+
+impl Reversal {
+    /// Returns the command that starts the reverse mirror for the topics of `forward`.
+    pub fn action(&self, forward: &MirrorReport, has_authorizer: bool) -> Result<Action, String> {
+        let mut values = settings::stored(forward);
+        // Two running mirrors would copy each other's ACLs, so that none could be removed.
+        values.retain(|key, _| {
+            SELECTION.contains(&key.as_str()) && (key != ACLS_INCLUDE || self.is_whole && has_authorizer)
+        });
+        if !self.is_whole {
+            let mut names = Vec::from_iter(forward.topics.keys().map(|name| name.replace('.', r"\."))).join(",");
+            if self.existing.is_running {
+                names = settings::extended(&self.existing, TOPICS_INCLUDE, &names);
+            }
+            values.insert(TOPICS_INCLUDE.to_owned(), names);
+        }
+        values.extend(self.given.clone());
+        MirrorSettings::validate(&values).map_err(|why| format!("the reverse mirror is invalid: {why}"))?;
+        if self.existing.settings.is_empty() {
+            return Ok(Action::Create(values));
+        }
+        let removed = SELECTION.into_iter().chain([STOPPED]).map(|key| (key.to_owned(), None));
+        Ok(Action::Alter(removed.chain(settings::changes(&self.existing, &values)).collect()))
+    }
+
+    /// Finds the obstacles while nothing has changed yet.
+    pub fn check(&self, old: &mut Cluster, forward: &MirrorReport) -> Result<(), String> {
+        if let Some(id) = self.existing.setting(SOURCE_CLUSTER_ID).filter(|id| *id != self.given[SOURCE_CLUSTER_ID]) {
+            return Err(format!("the cluster {} has a mirror {} of another cluster, {id}", old.id, old.name));
+        }
+        let names = Vec::from_iter(old.topics()?.into_keys().filter(|name| forward.topics.contains_key(name)));
+        let tiered = old.topics_with(&names, "remote.storage.enable", "true")?;
+        if !tiered.is_empty() {
+            return Err(format!(
+                "these topics are tiered on the source, so they cannot become copies: {}",
+                listed(tiered)
+            ));
+        }
+        self.action(forward, true).map(drop)
+    }
+
+    /// The topics of `forward` are stopped. On the old source they are fenced, missing or reversed already.
+    pub fn apply(&self, old: &mut Cluster, forward: &MirrorReport) -> Result<(), String> {
+        let acls = forward.setting(ACLS_INCLUDE).map(|_| old.client.describe_acls(&AclFilter::ALL));
+        let has_authorizer = acls.and_then(|acls| acls.err()?.code()) != Some(ErrorCode::SecurityDisabled);
+        old.send(self.action(forward, has_authorizer)?)?;
+        let existing = old.topics()?;
+        let topics = forward.topics.iter().filter(|(name, _)| existing.contains_key(*name));
+        let topics =
+            topics.map(|(name, t)| ReversedTopic { id: existing[name].id, source_id: t.id, cuts: t.cuts.clone() });
+        old.send(Action::Reverse(topics.collect()))
+    }
+}
+
+/// Waits until the old source follows the topics of `forward`.
+pub fn await_mirroring(old: &mut Cluster, forward: &MirrorReport, timeout: Duration) -> Result<(), String> {
+    poll(timeout, || {
+        let mirror = old.mirror()?;
+        let mut topics = mirror.topics.iter().filter(|(name, _)| forward.topics.contains_key(*name));
+        let result = topics.try_for_each(|(name, topic)| require_state(name, topic, PartitionState::Mirroring));
+        result.map_err(|why| mirror.problems.first().cloned().unwrap_or(why))
+    })
+    .map_err(|why| format!("the old source has the mirror {}, but does not copy yet: {why}", old.name))
+}

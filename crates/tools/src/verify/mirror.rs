@@ -1,0 +1,177 @@
+//! `zwirn verify --mirror` compares the leader of each copy with the source's leader, at the offsets that both have.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use metadata::mirror::TopicReport;
+use protocol::{NodeId, Offset};
+use serde_json::json;
+use storage::compare::{Comparison, ComparisonPlan, Difference, DifferenceKind, Report};
+
+use super::output::{DIFFERENT, UNKNOWN};
+use super::reader::{ReadFailure, ReplicaReader};
+use super::{KEYS_MAX, Layout, Target, survey};
+use crate::argparse::Parsed;
+use crate::client::consumer::TopicPartition;
+use crate::mirror::{Cluster, is_copy};
+use crate::moves::counted;
+use crate::progress::{Progress, size};
+use crate::terminal::Terminal;
+
+/// A comparison knows each side by its index here, because both clusters may use the same broker ids.
+const SIDES: [&str; 2] = ["the source", "the copy"];
+
+#[derive(Default)]
+struct Outcome {
+    offsets: Range<Offset>,
+    differences: Vec<String>,
+    doubts: Vec<String>,
+}
+
+pub fn run(parsed: &Parsed, rate: u64, terminal: &mut Terminal<'_>) -> Result<u8, String> {
+    let mut local = Cluster::local(parsed)?;
+    let (mut mirror, wanted, only) = (local.mirror()?, parsed.all("topic"), parsed.number("partition")?);
+    mirror.topics.retain(|name, topic| topic.state.is_some() && (wanted.is_empty() || wanted.contains(name)));
+    if let Some(name) = wanted.iter().find(|name| !mirror.topics.contains_key(*name)) {
+        return Err(format!("the mirror has no topic {name}"));
+    } else if mirror.topics.is_empty() {
+        return Err("the mirror has no topic that you may describe".to_owned());
+    }
+    let mut source = local.source(&mirror, parsed)?;
+    // The copies' ends are read first, so they can exceed the source's only if the source has lost records.
+    let copies = survey(&mut local.client, &Vec::from_iter(mirror.topics.keys().cloned()), only)?;
+    let names = Vec::from_iter(source.topics()?.into_keys().filter(|name| mirror.topics.contains_key(name)));
+    let originals = if names.is_empty() { Vec::new() } else { survey(&mut source.client, &names, only)? };
+    let originals = BTreeMap::from_iter(originals.iter().map(|target| (&target.key, target)));
+    let mut readers = [&source, &local].map(|side| ReplicaReader::new(&side.client, rate.div_ceil(2)));
+    let (mut progress, mut counts) = (Progress::new(), [0; 3]);
+    for (done, copy) in copies.iter().enumerate() {
+        let (name, number) = &copy.key;
+        let mut show = |_| progress.update(done as u64, copies.len() as u64, || format!("Comparing {name}-{number}"));
+        let outcome = check(&mut readers, originals.get(&copy.key).copied(), copy, &mirror.topics[name], &mut show);
+        let outcome = outcome.unwrap_or_else(|why| Outcome { doubts: vec![why], ..Default::default() });
+        progress.clear();
+        counts[usize::from(outcome.print(&copy.key, parsed.has("json"), terminal))] += 1;
+    }
+    let ([equal, different, unknown], read) = (counts, size(readers.iter().map(ReplicaReader::bytes).sum()));
+    if !parsed.has("json") {
+        let partitions = counted(copies.len(), "partition");
+        terminal.row(format_args!("Compared {partitions} with the source ({read} read): {equal} equal, {different} different, {unknown} unknown."));
+    }
+    let skipped = if wanted.is_empty() {
+        mirror.hidden_topics.max(0) as usize
+            + mirror.topic_problems.keys().filter(|name| !mirror.topics.contains_key(*name)).count()
+    } else {
+        0
+    };
+    if skipped > 0 {
+        terminal.error(format_args!(
+            "Skipped {} without a visible copy; see `zwirn mirror describe`.",
+            counted(skipped, "topic")
+        ));
+    }
+    Ok(match (different, unknown + skipped) {
+        (0, 0) => 0,
+        (0, _) => UNKNOWN,
+        _ => DIFFERENT,
+    })
+}
+
+fn check(
+    readers: &mut [ReplicaReader; 2],
+    original: Option<&Target>,
+    copy: &Target,
+    topic: &TopicReport,
+    show: &mut dyn FnMut(u64),
+) -> Result<Outcome, String> {
+    let original = original.ok_or("the source lacks the partition, or hides it from you")?;
+    let (theirs, of_source) = original.plan.as_ref().map_err(|why| format!("on the source, {why}"))?;
+    let (ours, of_copy) = copy.plan.as_ref()?;
+    if !topic.source_id.is_zero() && topic.source_id != theirs.topic_id {
+        return Err("the source has created the topic again".to_owned());
+    }
+    let cut = topic.cuts.get(&copy.key.1).filter(|cut| !is_copy(topic) && cut.offset.is_known());
+    let end = cut.map_or(of_copy.end, |cut| cut.stable_offset().min(of_copy.end));
+    let start = of_source.start.max(of_copy.start);
+    let offsets = start..end.min(of_source.end).max(start);
+    let report = compare(readers, &copy.key, [theirs, ours], offsets.clone(), show);
+    let mut differences = Vec::from_iter(report.differences.iter().map(describe));
+    differences.extend((end > of_source.end).then(|| format!("the source lacks {}", span(&(of_source.end..end)))));
+    let unexplained = report.unexplained.iter().map(|d| format!("{}, which compaction could explain", describe(d)));
+    let unread = report
+        .unread
+        .iter()
+        .map(|r| format!("{} was not read at {}: {}", SIDES[r.broker.0 as usize], span(&r.offsets), r.reason));
+    let overtaken =
+        (is_copy(topic) && end < of_source.start).then(|| "the source's log starts beyond the copy's end".to_owned());
+    Ok(Outcome { offsets, differences, doubts: unexplained.chain(unread).chain(overtaken).collect() })
+}
+
+fn compare(
+    readers: &mut [ReplicaReader; 2],
+    key: &TopicPartition,
+    layouts: [&Layout; 2],
+    offsets: Range<Offset>,
+    show: &mut dyn FnMut(u64),
+) -> Report {
+    for (reader, layout) in readers.iter_mut().zip(layouts) {
+        reader.learn_local_starts(&layout.brokers[..usize::from(layout.is_tiered)], key);
+    }
+    let (brokers, is_compacted) = (vec![NodeId(0), NodeId(1)], layouts.iter().any(|layout| layout.is_compacted));
+    let mut comparison = Comparison::new(ComparisonPlan { brokers, offsets, is_compacted, keys_max: KEYS_MAX });
+    while let Some((NodeId(side), query)) = comparison.next_query() {
+        let layout = layouts[side as usize];
+        match readers[side as usize].digest(layout.brokers[0], (key, layout.topic_id), query, show) {
+            Ok(digest) => comparison.on_digest(digest),
+            Err(ReadFailure { resume_at, reason }) => comparison.on_unreadable(resume_at, &reason),
+        }
+        comparison.advance();
+    }
+    let mut report = comparison.into_report();
+    if is_compacted {
+        report.unexplained.clear();
+    } else if !report.unexplained.is_empty() {
+        let sides = readers.iter_mut().zip(layouts);
+        let answers = sides.map(|(reader, l)| reader.was_cleaned(l.brokers[0], l.topic_id, key.1, l.leader_epoch));
+        super::apply_cleaner_offsets(&Vec::from_iter(answers), &mut report);
+    }
+    report
+}
+
+fn span(offsets: &Range<Offset>) -> String {
+    format!("offsets {} to {}", offsets.start, offsets.end - 1)
+}
+
+fn describe(difference: &Difference) -> String {
+    let index = usize::from(difference.brokers.contains(&NodeId(1)));
+    let (side, other, offsets) = (SIDES[index], SIDES[1 - index], span(&difference.offsets));
+    let keys = counted(difference.count as usize, "key");
+    match difference.kind {
+        DifferenceKind::Missing => format!("{side} lacks {offsets}"),
+        DifferenceKind::Conflicting => format!("{side} has other committed records than {other} at {offsets}"),
+        DifferenceKind::MissingValues => format!("{side} lacks the last value of {keys} at {offsets}"),
+        DifferenceKind::MissingTombstones => format!("{side} still has {keys} that {other} has deleted at {offsets}"),
+    }
+}
+
+impl Outcome {
+    /// Returns the partition's exit code.
+    fn print(&self, (topic, partition): &TopicPartition, is_json: bool, terminal: &mut Terminal<'_>) -> u8 {
+        let (code, result) = match (self.differences.len(), self.doubts.len()) {
+            (0, 0) => (0, "equal"),
+            (0, _) => (UNKNOWN, "unknown"),
+            _ => (DIFFERENT, "different"),
+        };
+        if is_json {
+            terminal.row(json!({
+                "topic": topic, "partition": partition, "result": result, "differences": self.differences, "unknown": self.doubts,
+                "first_offset": self.offsets.start.0, "last_offset": self.offsets.end.0 - 1,
+            }));
+            return code;
+        }
+        for (label, lines) in [("different", &self.differences), ("unknown", &self.doubts)] {
+            lines.iter().for_each(|line| terminal.row(format_args!("{topic}-{partition}: {label}: {line}.")));
+        }
+        code
+    }
+}
