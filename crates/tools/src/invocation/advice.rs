@@ -31,6 +31,8 @@ impl AdviceWriter<'_> {
             let line = crate::find(&words[0]).map(|tool| CommandLine::scan(tool, &words[1..]));
             let line = line
                 .filter(|line| !line.wants_help && line.address_option().is_some() && line.given_servers().is_none());
+            // A mirror's command without a name is only mentioned, and cannot be run.
+            let line = line.filter(|line| line.tool.name != "mirror" || !line.operands.is_empty());
             let needs_broker = |line: &CommandLine<'_>| {
                 self.options.contains(" --bootstrap-controller ")
                     && line.known.iter().all(|option| option.long != "bootstrap-controller")

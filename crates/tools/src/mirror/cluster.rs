@@ -35,9 +35,12 @@ impl Cluster {
         if props.get("request.timeout.ms").or(props.get("default.api.timeout.ms")).is_none() {
             (client.settings.api_timeout, client.settings.request_timeout) = (CALL_TIMEOUT, REQUEST_TIMEOUT);
         }
-        // A single attempt keeps the cause of a failure, which the retries would report as a timeout.
-        let first = client.refresh_once(Topics::None, false);
-        first.or_else(|error| client.refresh("metadata", Topics::None, false).map_err(|_| error))?;
+        // The client's own retries would report a missing login as a timeout.
+        let mut result = client.refresh_once(Topics::None, false);
+        for _ in 0..client.settings.bootstrap.len() {
+            result = result.or_else(|_| client.refresh_once(Topics::None, false));
+        }
+        result?;
         let id = client.metadata.cluster_id.clone().unwrap_or_default();
         Ok(Cluster { client, id, name: name.to_owned(), reader: ReportReader::default() })
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, TopicReport};
+use metadata::mirror::{Action, Cut, MirrorReport, PartitionReport, PartitionState, TopicReport};
 
 use super::groups::GroupOffsets;
 use super::output::{listed, or_unknown, warn};
@@ -25,7 +25,7 @@ pub fn run(cluster: &mut Cluster, scope: &Scope, timeout: Duration, terminal: &m
     let result = await_stop(cluster, scope, &mirror, timeout);
     let stopped = result.clone().or_else(|_| cluster.mirror().map(|mirror| scope.narrow(mirror)))?;
     print_cuts(&stopped, terminal);
-    warn_of_compaction(cluster, &stopped, terminal);
+    warn_of_compaction(cluster, &mirror, &stopped, terminal);
     require_visible(&stopped).unwrap_or_else(|why| warn(terminal, format_args!("{why}, so they are not shown")));
     result.map_err(|why| format!("the failover goes on, but {why}. Run the command again to see its result"))?;
     let writable = stopped.topics.values().filter(|topic| !topic.is_fenced).count();
@@ -82,9 +82,18 @@ fn print_cuts(mirror: &MirrorReport, terminal: &mut Terminal<'_>) {
     terminal.row("The source may have accepted more records after its last answer.");
 }
 
-fn warn_of_compaction(cluster: &mut Cluster, mirror: &MirrorReport, terminal: &mut Terminal<'_>) {
-    let mut behind =
-        Vec::from_iter(cuts(mirror).filter(|(.., cut)| lag(cut) != Some(0)).map(|(name, ..)| name.clone()));
+fn warn_of_compaction(
+    cluster: &mut Cluster,
+    before: &MirrorReport,
+    mirror: &MirrorReport,
+    terminal: &mut Terminal<'_>,
+) {
+    // The last lag of a partition that has stopped copying is out of date.
+    let is_halted = |p: &PartitionReport| matches!(p.state, PartitionState::Paused | PartitionState::Failed);
+    let was_halted = |name: &str| before.topics.get(name).is_some_and(|topic| topic.partitions.values().any(is_halted));
+    let mut behind = Vec::from_iter(
+        cuts(mirror).filter(|(name, _, cut)| lag(cut) != Some(0) || was_halted(name)).map(|(name, ..)| name.clone()),
+    );
     behind.dedup();
     match cluster.topics_with(&behind, "cleanup.policy", "compact") {
         Ok(names) if names.is_empty() => {}
