@@ -96,6 +96,11 @@ impl MemoryBudget {
         self.0 / 16
     }
 
+    /// The responses of mirrors' sources that are on their way.
+    pub(crate) fn source_fetches(self) -> usize {
+        self.0 / 16
+    }
+
     /// The page needs no more than this for the largest record that it shows.
     pub fn page(self) -> usize {
         (self.0 / 8).min(256 << 20)

@@ -109,6 +109,8 @@ pub struct SourceFetch {
     pub unconfirmed: Option<BatchHeader>,
     /// The source has contradicted this log before, so a gap in the place of that batch does not count as a confirmation.
     pub is_suspect: bool,
+    /// The operator has accepted [`Halt::MissedTombstones`]. That lasts until the copy has caught up.
+    pub may_miss_tombstones: bool,
     pub follows_log_start: bool,
     /// The source's high watermark and the time, as of the last response that had this partition.
     pub last_answer: Option<(Offset, i64)>,
@@ -186,7 +188,8 @@ impl Partition {
             let Some(first) = Batches::new(records).next().filter(|_| asked < end) else { return Ok(&[]) };
             let theirs = first.map_err(|error| Halt::BadBatch(error.to_string()))?.header;
             if theirs.base_offset >= end && !source.is_suspect {
-                // A cleaner has removed the batch, so only the leader epochs vouch for it.
+                // A cleaner has removed the batch, so only the leader epochs vouch for it. The next fetch compares them at the log end.
+                rest = &[];
             } else if theirs.base_offset < end && theirs.partition_leader_epoch > ours.partition_leader_epoch {
                 return Err(Halt::Diverged(ours.base_offset.min(theirs.base_offset)));
             } else if is_same_batch(ours, &theirs) {
@@ -198,7 +201,8 @@ impl Partition {
         }
         source.lag.observe(source_end, self.high_watermark, now);
         let is_overdue = config.compact && source.lag.lag_ms(end, now) > config.delete_retention_ms;
-        if is_overdue && self.log.size_bytes() > 0 && has_cleaned_offsets(rest, end) {
+        source.may_miss_tombstones &= is_overdue;
+        if is_overdue && !source.may_miss_tombstones && self.log.size_bytes() > 0 && has_cleaned_offsets(rest, end) {
             return Err(Halt::MissedTombstones);
         }
         Ok(rest)
@@ -237,6 +241,11 @@ impl Partition {
     pub fn agreed_end(&self) -> Option<Offset> {
         let mut followers = self.state.isr.iter().filter(|id| **id != self.local);
         followers.try_fold(self.log.written_end(), |end, id| Some(end.min(self.follower_offsets(*id)?.end)))
+    }
+
+    /// Whether a follower in the ISR may still have records that this leader has truncated. Its election would bring them back.
+    pub fn has_unreplicated_truncation(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.has_truncated) && self.agreed_end().is_none()
     }
 
     /// A leader's own epoch begins in its log as soon as the log is no longer a copy.

@@ -20,6 +20,7 @@ use storage::{LeaderStart, Log, ReadAnswer, RecordQuery, Truncation};
 use super::fault::Fault;
 use super::requests::{Context, ResponseSlot, Target};
 use super::source::{Source, SourceMetadata};
+use crate::limits::{MemoryBudget, fetchers_per_leader};
 use crate::links::Outgoing;
 use crate::replicas::{Reader, Replicas, SourceRoute};
 use crate::world::World;
@@ -59,6 +60,7 @@ pub(super) struct PartitionCopy {
     /// A log end, and the batch that the source has to confirm there.
     last_batch: Option<(Offset, Option<BatchHeader>)>,
     is_suspect: bool,
+    may_miss_tombstones: bool,
     /// The fault that the operator has agreed to recover from, and until when.
     consent: Option<(Fault, i64)>,
     lag: LagClock,
@@ -75,6 +77,7 @@ impl PartitionCopy {
             attempts: 0,
             last_batch: None,
             is_suspect: false,
+            may_miss_tombstones: false,
             consent: None,
             lag: LagClock::absent_since(now.mono_ms.saturating_sub(idle_ms)),
             source_end: Offset::NONE,
@@ -117,7 +120,8 @@ impl PartitionCopy {
     fn note_progress(&mut self, replicas: &Replicas) {
         let Some((end, answered_ms)) = replicas.source_answer(self.key) else { return };
         let partition = replicas.get(self.key).expect("it has a source");
-        self.lag = partition.source().expect("it has answered").lag.clone();
+        let fetch = partition.source().expect("it has answered");
+        (self.lag, self.may_miss_tombstones) = (fetch.lag.clone(), fetch.may_miss_tombstones);
         self.lag.interrupt(answered_ms);
         (self.source_end, self.is_suspect) = (end, false);
     }
@@ -158,11 +162,14 @@ impl PartitionCopy {
         }
         let (leader, epoch) = topic.leaders.get(&self.key.partition).ok_or(Fault::TopicMissing)?;
         let peer = metadata.brokers.get(leader).filter(|_| epoch.is_known()).ok_or(no_leader)?.clone();
+        let fetchers =
+            image.mirrors.settings.len() * metadata.brokers.len() * fetchers_per_leader(cx.world.config) as usize;
+        let share = (MemoryBudget::of(cx.world.config).source_fetches() / fetchers).clamp(1 << 20, 1 << 30) as i32;
         let limits = Limits {
             min_bytes: 1,
             max_wait_ms: settings.fetch_wait_max_ms,
             partition_max_bytes: settings.fetch_max_bytes,
-            response_max_bytes: settings.fetch_response_max_bytes,
+            response_max_bytes: settings.fetch_response_max_bytes.min(share),
         };
         Ok((SourceRoute { peer, limits, topic_id: topic.id }, *epoch))
     }
@@ -191,6 +198,7 @@ impl PartitionCopy {
             leader_epoch,
             unconfirmed: known.and_then(|(_, header)| header),
             is_suspect: self.is_suspect,
+            may_miss_tombstones: self.may_miss_tombstones,
             follows_log_start: cx.settings.follows_log_start(),
             last_answer: None,
             lag: self.lag.clone(),
@@ -241,11 +249,16 @@ impl PartitionCopy {
         if !matches!(self.phase, Phase::Fetching) {
             return;
         }
+        // A restored source can write other records under an epoch of the copy. A follower that misses the recovery would never notice.
+        let reuses_epoch = replicas.get(self.key).is_some_and(|partition| {
+            partition.source().is_some_and(|source| Some(source.leader_epoch) <= partition.log().latest_epoch())
+        });
         self.disconnect(replicas, world.now);
         let fault = match halt {
             Halt::Refused(ErrorCode::OffsetOutOfRange) => return self.phase = Phase::Locating(None),
             Halt::Refused(code) => Fault::of_code(code),
             Halt::Unreachable => UNREACHABLE,
+            Halt::Diverged(_) if reuses_epoch => Fault::Shorter,
             Halt::Diverged(offset) => Fault::Diverged(offset),
             Halt::OtherRecords => Fault::OtherRecords,
             Halt::MissedTombstones => Fault::MissedTombstones,
@@ -307,7 +320,7 @@ impl PartitionCopy {
         if let Some(truncation) = self.remedy(&fault, is_agreed, partition.log(), world) {
             (self.phase, self.fault) = (Phase::Truncating(truncation), None);
         } else if is_agreed {
-            (self.phase, self.fault, self.lag) = (Phase::Routing(i64::MIN), None, LagClock::absent_since(now.mono_ms));
+            (self.phase, self.fault, self.may_miss_tombstones) = (Phase::Routing(i64::MIN), None, true);
         } else {
             // A broker of the source may not know a new topic yet.
             let is_early = fault == Fault::TopicMissing && self.attempts < 3;

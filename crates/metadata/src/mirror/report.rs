@@ -119,7 +119,7 @@ pub struct TopicReport {
     pub is_fenced: bool,
     /// It has every partition. Those that the broker does not lead are in the state [`PartitionState::Unknown`].
     pub partitions: BTreeMap<i32, PartitionReport>,
-    /// The cuts that leaders have reported. Only a stopped topic has any.
+    /// A stopped topic has the cuts that its leaders have reported. After a failback or a switchover, a copy has its source's.
     pub cuts: BTreeMap<i32, Cut>,
 }
 

@@ -315,7 +315,11 @@ impl Ledger {
             let config = settings::topic_config(world.image, world.config, &topic.name);
             if config.cleanup_policy.delete && !rollback.holds(topic_id) { config.retention_ms } else { -1 }
         });
-        let newest_ms = if entry.summary.max_timestamp < 0 { entry.time_ms } else { entry.summary.max_timestamp };
+        let newest_ms = if entry.summary.max_timestamp < 0 || awaits_replay(entry, world) {
+            entry.time_ms
+        } else {
+            entry.summary.max_timestamp
+        };
         if retention_ms >= 0 && world.now.wall_ms.saturating_sub(newest_ms) > retention_ms {
             return Some(Deletion::Retention);
         }
@@ -381,6 +385,7 @@ impl Ledger {
         let mut candidates: Vec<EvictionCandidate> = in_dir
             .map(|(id, (_, entry))| EvictionCandidate {
                 is_protected: entry.reason == Reason::ExpiredByLeader
+                    || awaits_replay(entry, world)
                     || (!entry.reason.is_routine() && is_catching_up(partition_key(entry, world), table, world)),
                 is_serious: !entry.reason.is_routine(),
                 is_only_copy: entry.reason == quarantine::Reason::LostByLeader,
@@ -467,10 +472,17 @@ fn is_topic_unknown(entry: &Entry, world: &World<'_>) -> bool {
     !entry.topic_id.is_zero() && !world.image.topics.contains_key(&entry.topic_id)
 }
 
+/// Whether a failback or a mirror's recovery has made the entry. Its offsets belong to another history than the source's log start.
+fn awaits_replay(entry: &Entry, world: &World<'_>) -> bool {
+    entry.reason == Reason::LostByLeader && world.image.mirrors.topics.contains_key(&entry.topic_id)
+}
+
 /// The offset below which a user has deleted an entry's records. It is −1 if this broker has no replica of the entry's
 /// partition, or a damaged one: a lost segment moves the log start although no user asked for that.
 fn local_log_start(entry: &Entry, table: &ReplicaTable, world: &World<'_>) -> Offset {
-    let Some(log) = intact_log(partition_key(entry, world), table) else { return Offset::NONE };
+    let Some(log) = intact_log(partition_key(entry, world), table).filter(|_| !awaits_replay(entry, world)) else {
+        return Offset::NONE;
+    };
     log.requested_start().unwrap_or(if entry.reason == Reason::ExpiredByLeader {
         Offset::NONE
     } else {
