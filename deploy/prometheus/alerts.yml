@@ -168,6 +168,46 @@ groups:
           summary: "{{ $labels.instance }} cannot read all remote records of {{ $value }} of its partitions"
           action: zwirn why names the partitions and the remedy.
 
+      - alert: KafkaMirrorFallsBehind
+        expr: max by (job, mirror, topic) (zwirn_mirror_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}"
+          action: A failover would lose that much. Check the network, the source's quotas and the mirror's fetch.max.bytes.
+
+      - alert: KafkaMirrorLagUnknown
+        expr: sum by (job, mirror) (zwirn_mirror_partitions{state="connecting"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} does not know the lag of {{ $value }} of its partitions"
+          action: The source does not serve them. zwirn mirror describe gives the reason.
+
+      - alert: KafkaMirrorPartitionsFailed
+        expr: sum by (job, mirror) (zwirn_mirror_partitions{state="failed"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} cannot copy {{ $value }} of its partitions"
+          action: zwirn mirror describe --failed gives the reason and the remedy.
+
+      - alert: KafkaMirrorIncomplete
+        expr: max by (job, mirror) (zwirn_mirror_failed_topics + zwirn_mirror_problems) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} cannot copy some topics, settings, groups or ACLs"
+          action: zwirn mirror describe gives the reason and the remedy.
+
+      - alert: KafkaMirrorBlocksWrites
+        expr: sum by (job, mirror) (zwirn_mirror_partitions{state=~"fenced|stopping"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A switchover, failover or failback of mirror {{ $labels.mirror }} keeps {{ $value }} of its partitions read-only"
+          action: zwirn why names the topics. Run an interrupted command again. After switchover --no-reverse, this is expected.
+
       - alert: KafkaGroupFallsBehind
         expr: >
           sum by (consumergroup, topic) (kafka_consumergroup_lag_sum) > 1000

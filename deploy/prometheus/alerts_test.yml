@@ -41,6 +41,18 @@ tests:
         values: 1+1x20
       - series: zwirn_quarantine_evictions_total{instance="a",reason="damaged"}
         values: 0x10 1x10
+      - series: zwirn_mirror_lag_seconds{mirror="dr",topic="t"}
+        values: 0x10 90x10
+      - series: zwirn_mirror_partitions{mirror="dr",state="connecting"}
+        values: 0x10 1x10
+      - series: zwirn_mirror_partitions{mirror="dr",state="failed"}
+        values: 0x10 1x10
+      - series: zwirn_mirror_failed_topics{mirror="dr"}
+        values: 0x10 1x10
+      - series: zwirn_mirror_partitions{mirror="dr",state="fenced"}
+        values: 0x10 1x10
+      - series: zwirn_mirror_problems{mirror="dr"}
+        values: 0x20
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"}) by (alertname)
         eval_time: 4m
@@ -62,3 +74,8 @@ tests:
           - {labels: '{alertname="KafkaSegmentUnreadable"}', value: 1}
           - {labels: '{alertname="KafkaRecordsQuarantined"}', value: 1}
           - {labels: '{alertname="KafkaQuarantineEvicted"}', value: 1}
+          - {labels: '{alertname="KafkaMirrorFallsBehind"}', value: 1}
+          - {labels: '{alertname="KafkaMirrorLagUnknown"}', value: 1}
+          - {labels: '{alertname="KafkaMirrorPartitionsFailed"}', value: 1}
+          - {labels: '{alertname="KafkaMirrorIncomplete"}', value: 1}
+          - {labels: '{alertname="KafkaMirrorBlocksWrites"}', value: 1}

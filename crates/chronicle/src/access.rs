@@ -128,6 +128,7 @@ impl<'a> Viewer<'a> {
 
             TopicChanged { .. } | ConfigChanged { .. } | ResourceConfigChanged { .. } => self.redact_settings(event),
             TopicNotCreated { .. } | IdleThrottle { .. } | ThrottledMove { .. } => self.redact_settings(event),
+            MirrorChanged { topic, .. } | MirrorCondition { topic, .. } => topic.is_empty() || self.may_see(topic),
             RemoteTrouble { .. } => self.redact_settings(event),
             PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may_see(topic),
             FellBehind { topic, .. } | NoLeader { topic, .. } | NoReplicaOnline { topic, .. } => self.may_see(topic),

@@ -50,7 +50,18 @@ pub(crate) fn concerns(entry: &MergedEvent, subject: &Subject, is_consumed: impl
 /// Describes a changed setting. `by` names the requester.
 pub(crate) fn describe_setting(what: &EventKind, by: &str) -> Option<String> {
     let (of, key, new, old) = match what {
-        EventKind::ConfigChanged { topic, broker, key, value, is_set, old_value, was_set, has_values, is_secret } => {
+        EventKind::ConfigChanged {
+            topic,
+            broker,
+            key,
+            value,
+            is_set,
+            old_value,
+            was_set,
+            has_values,
+            is_secret,
+            ..
+        } => {
             let of = match (topic.is_empty(), broker.is_empty()) {
                 (false, _) => format!("topic {topic}"),
                 (true, false) => format!("broker {broker}"),

@@ -23,6 +23,7 @@ impl EventKind {
             || matches!(self, EventKind::RecordsInFlight { .. } | EventKind::StreamsGroupNotReady { .. })
             || matches!(self, EventKind::NoReplicaOnline { .. } | EventKind::DirectoriesOffline { .. })
             || matches!(self, EventKind::RemoteTrouble { .. } | EventKind::RemoteBacklog { .. })
+            || matches!(self, EventKind::MirrorCondition { .. })
     }
 }
 
@@ -43,6 +44,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         scope.damaged_replicas(),
         remote_problems,
         remote_backlogs,
+        crate::mirrors::diagnose(all, &covers),
         scope.transactions(),
         crate::streams::diagnose(all, subject),
         crate::groups::diagnose(all, subject),

@@ -99,6 +99,8 @@ events! {
         /// This is false for a secret, and in the recordings of earlier releases, which have only a topic's new value.
         has_values: bool,
         is_secret: bool,
+        /// The mirror that was copying the topic, if any.
+        mirror: String,
     }
     /// A quota, or a setting of a group or of a client metrics subscription, changed. `resource` and `name` say whose.
     ResourceConfigChanged = 5 {
@@ -110,6 +112,9 @@ events! {
         old_value: String,
         was_set: bool,
     }
+    /// Without a topic, `change` is `created`, `deleted`, `stopped` or `restarted`. With one, it is `copied`, `paused`, `resumed`,
+    /// `promoted`, `fenced`, `unfenced` or `reversed`.
+    MirrorChanged = 230 { mirror: String, topic: String, change: String }
 
     // The numbers 100 to 119 are conditions. A node computes them for each request and never stores them.
 
@@ -208,6 +213,8 @@ events! {
     DamagedReplica = 118 { topic: String, partition: i32, delays_reassignment: bool }
     /// The node has left something out of its answer, because the user lacks these kinds of permissions.
     Withheld = 119 { lacking: Vec<String> }
+    /// `state` names a [`crate::mirrors::State`]. `partitions` are the first of `count`.
+    MirrorCondition = 231 { mirror: String, topic: String, partitions: Vec<i32>, count: i32, state: String, problem: String }
 
     // Only the recording node knows these events.
 

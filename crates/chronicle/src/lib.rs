@@ -19,6 +19,7 @@ mod groups;
 mod hosts;
 pub mod load;
 mod merge;
+pub mod mirrors;
 pub mod moves;
 pub mod quarantine;
 mod query;

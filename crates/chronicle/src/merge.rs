@@ -35,6 +35,7 @@ impl EventKind {
                 | EventKind::TopicChanged { .. }
                 | EventKind::ConfigChanged { .. }
                 | EventKind::ResourceConfigChanged { .. }
+                | EventKind::MirrorChanged { .. }
         )
     }
 }

@@ -6,8 +6,9 @@ use crate::clients::Clients;
 use crate::evacuation;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
+use crate::mirrors::{self, MirrorIndex};
 use crate::reasons::{Departure, Reasons};
-use crate::text::{abbreviated, broker_list, duration, is_internal, sanitize};
+use crate::text::{abbreviated, abbreviated_topics, broker_list, duration, is_internal, sanitize};
 use crate::{changes, durability, hosts, repeats, share_groups};
 
 /// Changes with the same cause share a sentence if they are at most this far apart.
@@ -48,11 +49,12 @@ pub struct Sentence {
     pub events: Vec<usize>,
 }
 
-/// A sentence with a gap for the names of the partitions that it applies to.
+/// A sentence with a gap for the names of the partitions or topics that it applies to.
 #[derive(Default)]
 struct Draft {
     before: String,
     partition: Option<(String, i32)>,
+    topics: Vec<String>,
     after: String,
     evidence: Vec<usize>,
 }
@@ -71,6 +73,7 @@ struct Explainer<'a> {
     all: &'a [MergedEvent],
     reasons: Reasons<'a>,
     clients: Clients<'a>,
+    mirrors: MirrorIndex<'a>,
     subject: &'a Subject,
     /// The brokers that have or had a replica of the topic.
     brokers: Vec<i32>,
@@ -78,8 +81,8 @@ struct Explainer<'a> {
 
 /// Returns the sentences about a subject, oldest first.
 pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
-    let (reasons, clients) = (Reasons::new(all), Clients::new(all, subject));
-    let explainer = Explainer { all, reasons, clients, subject, brokers: brokers(all, subject) };
+    let (reasons, clients, mirrors) = (Reasons::new(all), Clients::new(all, subject), MirrorIndex::new(all));
+    let explainer = Explainer { all, reasons, clients, mirrors, subject, brokers: brokers(all, subject) };
     let superseded = repeats::superseded(all);
     let mut drafts: Vec<(Draft, Sentence)> = Vec::new();
     let mut controllers = BTreeSet::new();
@@ -101,7 +104,8 @@ pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
         let recent = drafts.iter_mut().rev().take_while(|(_, other)| entry.at_ms - other.at_ms <= TOGETHER_MS);
         let same = |(other, _): &&mut (Draft, Sentence)| other.before == draft.before && other.after == draft.after;
         match recent.into_iter().find(same) {
-            Some((_, sentence)) => {
+            Some((first, sentence)) => {
+                first.topics.extend(draft.topics);
                 sentence.partitions.extend(draft.partition);
                 sentence.events.extend(events);
             }
@@ -115,10 +119,12 @@ pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
     // The controller writes the fencing record after the partition changes that it causes, with the same timestamp. The
     // cause is listed first.
     drafts.sort_by_key(|(draft, sentence)| (sentence.at_ms, draft.partition.is_some()));
-    drafts.into_iter().map(|(draft, sentence)| finish(&draft, sentence)).collect()
+    drafts.into_iter().map(|(draft, sentence)| finish(draft, sentence)).collect()
 }
 
-fn finish(draft: &Draft, mut sentence: Sentence) -> Sentence {
+fn finish(mut draft: Draft, mut sentence: Sentence) -> Sentence {
+    draft.topics.sort();
+    draft.topics.dedup();
     sentence.partitions.sort();
     sentence.partitions.dedup();
     sentence.events.sort_unstable();
@@ -126,6 +132,7 @@ fn finish(draft: &Draft, mut sentence: Sentence) -> Sentence {
     let names: Vec<String> =
         sentence.partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
     let names = if names.is_empty() { String::new() } else { abbreviated(&names) };
+    let names = if draft.topics.is_empty() { names } else { abbreviated_topics(&draft.topics) };
     let is_plural_subject = draft.before.is_empty() && sentence.partitions.len() > 1;
     let plural = |(one, many): (&str, &str)| Some(format!("{many}{}", draft.after.strip_prefix(one)?));
     let after = [(" has ", " have "), (" was ", " were "), (" is ", " are ")]
@@ -200,7 +207,9 @@ impl Explainer<'_> {
             ) => topic == wanted && number.is_none_or(|number| number == *partition),
             (
                 Subject::Topic { topic: wanted, .. },
-                EventKind::TopicChanged { topic, .. } | EventKind::ConfigChanged { topic, .. },
+                EventKind::TopicChanged { topic, .. }
+                | EventKind::ConfigChanged { topic, .. }
+                | EventKind::MirrorChanged { topic, .. },
             ) => topic == wanted,
             (Subject::Topic { .. }, _) => self.brokers.iter().any(|id| is_about_quorum || is_about_broker(entry, *id)),
             (Subject::Broker(id), EventKind::PartitionChanged { leader_before, leader, isr_before, isr, .. }) => {
@@ -216,7 +225,9 @@ impl Explainer<'_> {
                 Subject::Group { home: Some((home, number)), .. },
                 EventKind::PartitionChanged { topic, partition, leader_before, leader, .. },
             ) => leader != leader_before && (topic, partition) == (home, number),
-            (Subject::Group { .. }, EventKind::TopicChanged { topic, .. }) => self.clients.is_consumed(topic),
+            (Subject::Group { .. }, EventKind::TopicChanged { topic, .. } | EventKind::MirrorChanged { topic, .. }) => {
+                self.clients.is_consumed(topic)
+            }
             (Subject::Group { .. }, _) => false,
         }
     }
@@ -234,7 +245,23 @@ impl Explainer<'_> {
     fn draft(&self, entry: &MergedEvent) -> Option<Draft> {
         let (node, offset) = (entry.node, entry.event.offset);
         Some(match &entry.event.kind {
+            _ if self.mirrors.is_implied(entry) => return None,
             EventKind::PartitionChanged { .. } => return self.describe_partition_change(entry),
+            EventKind::MirrorChanged { mirror, topic, change } => {
+                let (by, evidence) = self.reasons.requester(offset);
+                let (before, after) = mirrors::describe_change(mirror, change, &by)?;
+                let topics = Vec::from_iter((!topic.is_empty()).then(|| topic.clone()));
+                Draft { before, partition: None, topics, after, evidence }
+            }
+            // A mirror's commands travel in CreateTopics, with which no client can change an existing topic.
+            what @ EventKind::ConfigChanged { mirror, .. }
+                if let Some((at, EventKind::Decided { cause, .. })) = self.reasons.decision(offset)
+                    && !mirror.is_empty()
+                    && cause == "CreateTopics" =>
+            {
+                Draft::whole(changes::describe_setting(what, &format!(" by mirror {mirror}, as on its source"))?)
+                    .with(vec![at])
+            }
             EventKind::BrokerChanged { broker, change } => match change.as_str() {
                 "unfenced" => Draft::whole(format!("broker {broker} was unfenced and serves clients.")),
                 "leaving" => Draft::whole(format!(
@@ -265,8 +292,9 @@ impl Explainer<'_> {
             }
             other => match other.replica() {
                 Some((topic, partition)) => {
-                    let (before, after) = durability::sentence(node, other)?;
-                    Draft { before, partition: Some((topic.to_owned(), partition)), after, evidence: Vec::new() }
+                    let (before, after) =
+                        self.mirrors.describe_truncation(entry).or_else(|| durability::sentence(node, other))?;
+                    Draft { before, partition: Some((topic.to_owned(), partition)), after, ..Draft::default() }
                 }
                 None => Draft::whole(describe_node_event(node, other)?),
             },
@@ -318,7 +346,7 @@ impl Explainer<'_> {
                 true => format!(" was reassigned to {}{by}.", broker_list(replicas)),
                 false => format!(" is being reassigned{by}: the records are copied to {}.", broker_list(&added)),
             };
-            return Some(Draft { before: String::new(), partition: name, after, evidence });
+            return Some(Draft { partition: name, after, evidence, ..Draft::default() });
         }
         let left: Vec<i32> = isr_before.iter().copied().filter(|id| !isr.contains(id)).collect();
         if let Some(removed) = left.first() {
@@ -329,11 +357,12 @@ impl Explainer<'_> {
                 partition: name,
                 after: format!("{why}."),
                 evidence,
+                ..Draft::default()
             });
         }
         let joined: Vec<i32> = isr.iter().copied().filter(|id| !isr_before.contains(id)).collect();
         let before = format!("{} caught up and joined the ISR of ", broker_list(&joined));
-        (!joined.is_empty()).then(|| Draft { before, partition: name, after: ".".to_owned(), evidence: Vec::new() })
+        (!joined.is_empty()).then(|| Draft { before, partition: name, after: ".".to_owned(), ..Draft::default() })
     }
 
     /// Describes a change to another leader or to none.
@@ -362,7 +391,7 @@ impl Explainer<'_> {
         if replicas != replicas_before {
             after += &format!("; the replicas are now on {}", broker_list(replicas));
         }
-        Draft { before: format!("broker {leader} leads "), after: after + ".", evidence, partition: None }
+        Draft { before: format!("broker {leader} leads "), after: after + ".", evidence, ..Draft::default() }
     }
 
     /// Describes why a broker went out of service. The cause of a fencing is omitted if it has a sentence of its own.

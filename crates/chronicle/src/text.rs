@@ -63,6 +63,14 @@ pub fn topic_list(topics: &[String]) -> String {
     format!("{noun} {}", list(topics))
 }
 
+/// Like [`topic_list`], but it lists the first few topics and counts the rest.
+pub fn abbreviated_topics(topics: &[String]) -> String {
+    match topics {
+        [a, b, c, rest @ ..] if rest.len() > 1 => format!("topics {a}, {b}, {c} and {} more", rest.len()),
+        _ => topic_list(topics),
+    }
+}
+
 pub fn partition_names(topic: &str, partitions: &[i32]) -> String {
     abbreviated(&partitions.iter().map(|number| format!("{topic}-{number}")).collect::<Vec<_>>())
 }

@@ -10,6 +10,7 @@ import { openBrowser } from "./tests/browser.mjs";
 import { dryRuns, forms, refusals } from "./tests/changes.mjs";
 import { start, startCluster, startRegistry, stopAll } from "./tests/cluster.mjs";
 import { shareGroups, streamsGroups } from "./tests/groups.mjs";
+import { mirrors } from "./tests/mirrors.mjs";
 import { access, changes, commit, failure, lag, load, proxy } from "./tests/overview.mjs";
 import { decoding, fill, following, formats, record, search, transactions } from "./tests/records.mjs";
 import { frozenBroker, hiddenTopics, unknownLag } from "./tests/unknown.mjs";
@@ -27,7 +28,7 @@ try {
   browser = await openBrowser(base + 41, home);
   await browser.logIn(cluster.page(1), "admin", "admin");
   for (const scenario of [search, record, decoding, following, access, proxy, lag, load, failure, shareGroups, streamsGroups,
-    formats, transactions, refusals, dryRuns, forms, hiddenTopics, unknownLag, frozenBroker, changes]) {
+    formats, transactions, refusals, dryRuns, forms, hiddenTopics, unknownLag, mirrors, frozenBroker, changes]) {
     const began = Date.now();
     await scenario({ browser, cluster, base, home, registryPaths });
     assert.deepEqual(await browser.scriptErrors(), []);

@@ -14,7 +14,7 @@ use crate::memory::{SessionMemory, THREAD_BYTES, tree_bytes};
 use crate::request::{Request, decode};
 use crate::response::{LeasedJson, Response};
 use crate::search::{LogReader, TopicSource, in_background};
-use crate::{Shared, actions, cluster, events, groups, lag, load, parameters, records, search, topics};
+use crate::{Shared, actions, cluster, events, groups, lag, load, mirrors, parameters, records, search, topics};
 
 pub type Result<T> = std::result::Result<T, ApiError>;
 
@@ -189,6 +189,7 @@ fn route(session: &mut Session, path: &str, request: &Request) -> Result<Option<
         }
         ["groups"] => groups::list(session, request)?,
         ["groups", group] => groups::describe(session, group)?,
+        ["mirrors"] => mirrors::list(session, request)?,
         ["why"] => events::describe(client, request)?,
         _ => return Ok(None),
     }))

@@ -10,6 +10,7 @@ use tools::client::{Client, Cluster, ConfigDescription, Quorum, Resource};
 
 use crate::api::{Result, Session};
 use crate::load::Survey;
+use crate::mirrors::{self, MirrorHealth};
 use crate::offsets::with_timeout;
 use crate::situation::{ClusterState, remote_headline};
 use crate::topics::refresh_all;
@@ -28,9 +29,10 @@ pub fn overview(session: &mut Session) -> Result<Value> {
         quorum.as_ref().is_err_and(|error| error.code() != Some(ErrorCode::ClusterAuthorizationFailed));
     let quorum = quorum.ok();
     let survey = Survey::take(session)?;
+    let mirrors = mirrors::health(session, &survey)?;
     let cluster = session.client.describe_cluster(true)?;
     refresh_all(&mut session.client)?;
-    let situation = situation(session, &cluster, &survey, quorum.as_ref(), is_controller_down);
+    let situation = situation(session, &cluster, &survey, &mirrors, quorum.as_ref(), is_controller_down);
     let client = &session.client;
     let mut leads = BTreeMap::<i32, usize>::new();
     let (mut count, mut offline, mut late) = (0, Vec::new(), Vec::new());
@@ -60,13 +62,14 @@ pub fn overview(session: &mut Session) -> Result<Value> {
         })
     });
     let nodes: Vec<Value> = nodes.collect();
-    let wrong = problems(&cluster, &survey, &offline, &late, is_controller_down);
+    let wrong = [problems(&cluster, &survey, &offline, &late, is_controller_down), mirrors.headlines].concat();
     let unknown = [
         (quorum.is_none() && !is_controller_down)
             .then_some("This user may not describe the cluster, so the state of the controllers and disks is unknown."),
         survey
             .has_hidden_topics()
             .then_some("This user may not describe every topic, so the state of the others is unknown."),
+        mirrors.is_unknown.then_some("The state of the mirrors is unknown."),
     ];
     offline.extend(late);
     offline.truncate(NAMED_MAX);
@@ -91,6 +94,7 @@ fn situation(
     session: &mut Session,
     cluster: &Cluster,
     survey: &Survey,
+    mirrors: &MirrorHealth,
     quorum: Option<&Quorum>,
     is_controller_down: bool,
 ) -> Option<Value> {
@@ -110,6 +114,7 @@ fn situation(
         failed_disks: failed_disks(survey),
         damaged: survey.damaged(),
         remote_problems: survey.remote_problems(),
+        mirrors: mirrors.clone(),
         min_isr: BTreeMap::new(),
         has_hidden_topics: survey.has_hidden_topics(),
         is_controller_down,

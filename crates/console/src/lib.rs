@@ -23,6 +23,7 @@ mod lag;
 mod live;
 mod load;
 mod memory;
+mod mirrors;
 mod offsets;
 mod parameters;
 mod records;

@@ -58,7 +58,7 @@ fn of_query(path: &[&str]) -> Accepted {
         ],
         ["topics", _, "records", _, _] => &[KEY_FORMAT, VALUE_FORMAT],
         ["topics", _, "groups"] => &[("partition", Count), ("offset", Long)],
-        ["groups"] => &[("topic", Text), ("q", Text)],
+        ["groups" | "mirrors"] => &[("topic", Text), ("q", Text)],
         ["why"] => &[("topic", Text), ("node", Count), ("group", Text), ("limit", Count)],
         _ => &[],
     }

@@ -7,6 +7,8 @@ use chronicle::tiering::Cause;
 use serde_json::{Value, json};
 use tools::client::Metadata;
 
+use crate::mirrors::MirrorHealth;
+
 /// A sentence names at most this many nodes.
 const NAMED_MAX: usize = 5;
 
@@ -24,6 +26,7 @@ pub struct ClusterState {
     pub damaged: BTreeSet<(String, i32)>,
     /// The problems of tiered storage with their brokers.
     pub remote_problems: BTreeSet<(Cause, i32)>,
+    pub mirrors: MirrorHealth,
     pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
     pub min_isr: BTreeMap<String, usize>,
@@ -137,7 +140,10 @@ impl ClusterState {
         } else if counts.now.offline > 0 {
             ("Some partitions have no leader.".to_owned(), "Find the cause with zwirn why".to_owned())
         } else {
-            return None;
+            (
+                self.mirrors.headlines.first()?.clone(),
+                "Read the reason and its remedy under Mirrors, or run zwirn why".to_owned(),
+            )
         };
         Some(json!({
             "is_outage": self.is_controller_down || !self.full.is_empty() || counts.now != Impact::default(),
@@ -160,7 +166,8 @@ impl ClusterState {
         if unwritable > 0 {
             sentences.push(format!("Writes with acks=all fail on {}.", partitions(unwritable)));
         }
-        let verb = if counts.is_min_isr_unknown || !self.full.is_empty() { "read" } else { "read and write" };
+        let may_refuse = counts.is_min_isr_unknown || !self.full.is_empty() || self.mirrors.has_read_only_topics;
+        let verb = if may_refuse { "read" } else { "read and write" };
         let visible = if self.has_hidden_topics { " that this user may describe" } else { "" };
         match counts.partitions - offline - unwritable {
             0 => {}
@@ -175,6 +182,9 @@ impl ClusterState {
                 "Consumers may have to wait at the damaged records of {}.",
                 partitions(self.damaged.len())
             ));
+        }
+        if self.mirrors.has_read_only_topics {
+            sentences.push("The topics of mirrors are read-only.".to_owned());
         }
         sentences.extend(self.remote_effects().map(str::to_owned));
         if self.has_hidden_topics {
@@ -227,6 +237,9 @@ impl ClusterState {
             );
         }
         let is_all_known = counts.is_every_min_isr_known && !self.has_hidden_topics && !self.voters.is_empty();
+        if !self.mirrors.headlines.is_empty() {
+            sentences.push("If a mirror's source is lost, so is all that the mirror has not copied.".to_owned());
+        }
         if sentences.is_empty() && is_all_known && counts.now == Impact::default() && self.damaged.is_empty() {
             sentences.push("The partitions would survive the loss of one more broker.".to_owned());
         }

@@ -18,6 +18,7 @@ use crate::authorization::Rights;
 use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::Coordinators;
 use crate::gateway::Gateway;
+use crate::mirrors::Mirrors;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
@@ -39,6 +40,7 @@ pub(crate) struct ConditionSources<'a> {
     pub gateway: &'a Gateway,
     pub topic_creation: &'a AutoTopicCreation,
     pub remote_logs: &'a RemoteLogs,
+    pub mirrors: &'a Mirrors,
 }
 
 impl ConditionSources<'_> {
@@ -64,6 +66,7 @@ impl ConditionSources<'_> {
             fenced,
         }];
         out.extend(self.replicas.conditions(query, world));
+        self.mirrors.add_conditions(&mut out, query, self.replicas, world);
         out.extend(self.remote_logs.conditions(query, self.replicas, world));
         out.extend(self.coordinators.conditions(query, world));
         out.extend(self.shares.conditions(query, self.replicas, world));

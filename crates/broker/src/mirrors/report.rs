@@ -1,7 +1,9 @@
-//! This broker's report of the mirrors, for `zwirn mirror`, the page, the metrics and the other brokers.
+//! This broker's report of the mirrors, for `zwirn mirror`, `zwirn why`, the page, the metrics and the other brokers.
 
 use std::collections::BTreeMap;
 
+use chronicle::mirrors::State;
+use chronicle::{EventKind, Query};
 use metadata::image::Topic;
 use metadata::mirror::settings::is_secret;
 use metadata::mirror::{MirrorReport, MirrorSettings, PartitionReport, PartitionState, TopicReport, TopicState};
@@ -14,6 +16,8 @@ use crate::world::World;
 
 /// The lag is unknown once the source's last answer is older than this.
 const FRESH_MS: i64 = 5_000;
+/// One answer for `zwirn why` has this many of the most serious conditions.
+const CONDITIONS_MAX: usize = 1_000;
 
 impl Mirrors {
     /// `only` selects one mirror. The caller removes what its client may not see.
@@ -22,21 +26,7 @@ impl Mirrors {
         let mut reports = BTreeMap::new();
         for (name, values) in stored.settings.iter().filter(|(name, _)| is_selected(name)) {
             let settings = values.iter().map(|(key, value)| (key.clone(), (!is_secret(key)).then(|| value.clone())));
-            let mut report = MirrorReport {
-                settings: settings.collect(),
-                is_running: stored.is_running(name),
-                ..Default::default()
-            };
-            match self.by_name.get(name) {
-                Some(mirror) => {
-                    mirror.rounds.add_to(&mut report, world.now.mono_ms);
-                    if let Some(why) = mirror.source.problem() {
-                        report.problems = vec![why.to_owned()];
-                    }
-                }
-                None => report.problems.extend(MirrorSettings::parse(values).err()),
-            }
-            reports.insert(name.clone(), report);
+            reports.insert(name.clone(), MirrorReport { settings: settings.collect(), ..self.summary(name, world) });
         }
         let topics = stored.topics.iter().map(|(id, topic)| (id, &topic.mirror)).chain(&stored.fences);
         for (id, name) in topics.filter(|(_, name)| is_selected(name)) {
@@ -45,6 +35,84 @@ impl Mirrors {
             entry.or_insert_with(|| self.topic_report(name, topic, replicas, world));
         }
         reports
+    }
+
+    /// Returns the report of a mirror without its settings and topics. A stopped mirror no longer needs its source, so it has no problems.
+    fn summary(&self, name: &str, world: &World<'_>) -> MirrorReport {
+        let stored = &world.image.mirrors;
+        let mut report = MirrorReport { is_running: stored.is_running(name), ..Default::default() };
+        match self.by_name.get(name) {
+            Some(mirror) => {
+                mirror.rounds.add_to(&mut report, world.now.mono_ms);
+                if !report.is_running {
+                    (report.problems, report.topic_problems) = Default::default();
+                } else if let Some(why) = mirror.source.problem() {
+                    report.problems = vec![why.to_owned()];
+                }
+            }
+            None => report.problems.extend(MirrorSettings::parse(&stored.settings[name]).err()),
+        }
+        report
+    }
+
+    /// Like [`Mirrors::report`], but with only the partitions that this broker leads, and without settings and cuts.
+    pub fn status(&self, replicas: &Replicas, world: &World<'_>) -> BTreeMap<String, MirrorReport> {
+        let stored = &world.image.mirrors;
+        let names = stored.settings.keys().filter(|_| replicas.is_published());
+        let mut reports = BTreeMap::from_iter(names.map(|name| (name.clone(), self.summary(name, world))));
+        let copies = stored.topics.iter().filter(|(id, _)| !stored.fences.contains_key(id));
+        for (id, name) in copies.map(|(id, copy)| (id, &copy.mirror)).chain(&stored.fences) {
+            let (topic, mut report) = (&world.image.topics[id], TopicReport::default());
+            for (number, _) in topic.partitions.iter().filter(|(_, p)| p.leader == world.config.node_id) {
+                let partition = report.partitions.entry(*number).or_default();
+                fill(partition, PartitionKey::new(*id, *number), self.by_name.get(name), replicas, world);
+            }
+            if !report.partitions.is_empty() {
+                reports.entry(name.clone()).or_default().topics.insert(topic.name.clone(), report);
+            }
+        }
+        reports
+    }
+
+    /// `out` has the conditions of the replicas, whose open transactions may belong to a source.
+    pub fn add_conditions(&self, out: &mut Vec<EventKind>, query: &Query, replicas: &Replicas, world: &World<'_>) {
+        for condition in out.iter_mut() {
+            if let EventKind::BlockingTransaction { topic, partition, .. } = condition
+                && let Some(id) =
+                    world.image.topic_ids.get(topic).filter(|id| !world.image.mirrors.fences.contains_key(id))
+                && let Some(mirror) = world.image.mirrors.owner_of(PartitionKey::new(*id, *partition))
+            {
+                *condition = State::Transaction.condition(mirror, topic, vec![*partition], "");
+            }
+        }
+        let (reports, mut found) = (self.status(replicas, world), BTreeMap::<_, Vec<i32>>::new());
+        for (mirror, report) in &reports {
+            let mut add = |state, topic, number: Option<i32>, problem| {
+                found.entry((state, mirror, topic, problem)).or_default().extend(number)
+            };
+            report.problems.iter().for_each(|problem| add(State::Incomplete, "", None, problem.as_str()));
+            for (topic, problem) in report.topic_problems.iter().filter(|(topic, _)| query.has_topic(topic)) {
+                add(State::TopicFailed, topic, None, problem);
+            }
+            for (topic, number, partition) in report.partitions().filter(|(topic, ..)| query.has_topic(topic)) {
+                let problem = partition.problem.as_ref().filter(|problem| !report.problems.contains(problem));
+                match (partition.state, problem.map_or("", String::as_str)) {
+                    (PartitionState::Unknown | PartitionState::Stopped, _) => {}
+                    (PartitionState::Fenced, _) => add(State::Fenced, topic, None, ""),
+                    (PartitionState::Paused, _) => add(State::Paused, topic, None, ""),
+                    (PartitionState::Failed, problem) => add(State::Failed, topic, Some(number), problem),
+                    (PartitionState::Stopping, problem) => add(State::Stopping, topic, Some(number), problem),
+                    // A working copy is no problem of the cluster.
+                    (_, "") if query.topics.is_empty() => {}
+                    (_, "") => add(State::ReadOnly, topic, None, ""),
+                    (_, problem) => add(State::Waiting, topic, Some(number), problem),
+                }
+            }
+        }
+        out.extend((found.len() > CONDITIONS_MAX).then_some(EventKind::ReportTruncated { has_more_groups: false }));
+        for ((state, mirror, topic, problem), partitions) in found.into_iter().take(CONDITIONS_MAX) {
+            out.push(state.condition(mirror, topic, partitions, problem));
+        }
     }
 
     fn topic_report(&self, name: &str, topic: &Topic, replicas: &Replicas, world: &World<'_>) -> TopicReport {
@@ -57,7 +125,7 @@ impl Mirrors {
             (*number, report)
         });
         let cuts = stored.cuts.range(PartitionKey::topic_range(topic.id));
-        let cuts = cuts.filter(|(_, cut)| state == Some(TopicState::Stopped) && cut.offset.is_known());
+        let cuts = cuts.filter(|(_, cut)| state.is_some() && cut.offset.is_known());
         TopicReport {
             id: topic.id,
             source_id: copy.map(|copy| copy.source_id).unwrap_or_default(),
@@ -86,6 +154,9 @@ fn fill(
     let is_paused =
         world.image.mirrors.topics.get(&key.topic_id).is_some_and(|topic| topic.state == TopicState::Paused);
     let fault = mirror.and_then(|mirror| mirror.partitions.fault(key));
+    let explain = |fault: &super::fault::Fault| {
+        fault.explain(world.image.mirrors.owner_of(key).unwrap_or_default(), &partition.topic)
+    };
     (report.state, report.problem) = match (partition.access(), answer.zip(partition.source())) {
         (Access::Writable, _) => (PartitionState::Stopped, None),
         (Access::Fenced, _) => (PartitionState::Fenced, None),
@@ -100,11 +171,11 @@ fn fill(
         }
         _ if let Some(fault) = fault.filter(|fault| !fault.is_transient()) => {
             report.is_recoverable = fault.is_recoverable();
-            (PartitionState::Failed, Some(fault.to_string()))
+            (PartitionState::Failed, Some(explain(fault)))
         }
         _ => {
             let known = mirror.and_then(|mirror| mirror.source.problem()).or_else(|| delay(&partition));
-            (PartitionState::Connecting, known.map(str::to_owned).or(fault.map(ToString::to_string)))
+            (PartitionState::Connecting, known.map(str::to_owned).or(fault.map(explain)))
         }
     };
 }

@@ -45,6 +45,7 @@ macro_rules! condition_sources {
             gateway: &$node.gateway,
             topic_creation: &$node.topic_creation,
             remote_logs: &$node.remote_logs,
+            mirrors: &$node.mirrors,
         }
     };
 }

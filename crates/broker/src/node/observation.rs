@@ -35,6 +35,7 @@ impl Node {
             connections: self.gateway.connection_count(),
             health: self.health.status(),
             memory: self.memory_shares(),
+            mirrors: self.mirrors.status(&self.replicas, &world!(self, self.recorder.last_turn())),
         }
     }
 

@@ -6,6 +6,8 @@ use metadata::ConfigResource;
 use metadata::config::visible_broker_value;
 use metadata::controller::MIN_INSYNC_REPLICAS;
 use metadata::image::{MetadataImage, Partition, QuotaEntity};
+use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID, STOPPED, is_secret};
+use metadata::mirror::{KEY_PREFIX, TopicState};
 use protocol::enums::config_resource_type;
 use protocol::messages::{ClientQuotaRecord, ConfigRecord, MetadataRecord};
 use protocol::wire::Uuid;
@@ -22,7 +24,7 @@ pub(crate) struct Note {
 pub(super) enum Previous {
     Partition(Partition),
     LogDirs(Vec<Uuid>),
-    /// The value of a setting or a quota.
+    /// The value of a setting or a quota, or the mirror that a topic belongs to.
     Value(String),
 }
 
@@ -34,6 +36,15 @@ pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Opti
         }
         MetadataRecord::RegisterBroker(r) => {
             image.brokers.get(&NodeId(r.broker_id)).map(|b| Previous::LogDirs(b.log_dirs.clone()))
+        }
+        MetadataRecord::Config(r) if let Some((kind, rest)) = mirror_key(r) => {
+            let old = match kind {
+                "config" => rest.split_once('.').and_then(|(name, key)| image.mirrors.settings.get(name)?.get(key))?,
+                "topic" => &image.mirrors.topics.get(&Uuid::parse(rest)?)?.mirror,
+                "fence" => image.mirrors.fences.get(&Uuid::parse(rest)?)?,
+                _ => return None,
+            };
+            Some(Previous::Value(old.clone()))
         }
         MetadataRecord::Config(r) => {
             let resource = ConfigResource { kind: r.resource_type, name: r.resource_name.to_string() };
@@ -81,7 +92,13 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Previous>, image
             replication_factor: 0,
             settings: Vec::new(),
         }),
-        MetadataRecord::Config(r) => config_change(r, old_value(before), image),
+        MetadataRecord::Config(r) => match mirror_key(r) {
+            Some(("config", rest)) => {
+                mirror_setting_change(rest.split_once('.')?, old_value(before), r.value.as_deref())
+            }
+            Some((kind, id)) => mirror_topic_change(kind, Uuid::parse(id)?, old_value(before), image),
+            None => config_change(r, old_value(before), image),
+        },
         MetadataRecord::ClientQuota(r) => {
             let part =
                 |(kind, name): (String, Option<String>)| format!("{kind} {}", name.as_deref().unwrap_or("<default>"));
@@ -127,12 +144,52 @@ fn quota_entity(record: &ClientQuotaRecord<'_>) -> QuotaEntity {
     entity
 }
 
+/// Splits a key of the mirrors' state into its kind and the rest.
+fn mirror_key<'a>(record: &'a ConfigRecord<'_>) -> Option<(&'a str, &'a str)> {
+    record.name.strip_prefix(KEY_PREFIX).filter(|_| record.resource_type == ConfigResource::BROKER)?.split_once('.')
+}
+
+fn mirror_setting_change((mirror, key): (&str, &str), old: Option<String>, new: Option<&str>) -> Option<EventKind> {
+    let change = match (key, &old, new) {
+        (SOURCE_CLUSTER_ID, None, _) => "created",
+        (SOURCE_CLUSTER_ID, _, None) => "deleted",
+        (STOPPED, _, Some(_)) => "stopped",
+        (STOPPED, _, None) => "restarted",
+        _ => {
+            let shown = |value: &str, secret: &str| if is_secret(key) { secret } else { value }.to_owned();
+            let values = (old.map(|old| shown(&old, "a secret")), new.map(|new| shown(new, "a new secret")));
+            return resource_change(chronicle::mirrors::RESOURCE, mirror.to_owned(), key, values);
+        }
+    };
+    Some(EventKind::MirrorChanged { mirror: mirror.to_owned(), topic: String::new(), change: change.to_owned() })
+}
+
+/// Cuts and ACLs have no events, so a change costs one event for each topic.
+fn mirror_topic_change(kind: &str, id: Uuid, old: Option<String>, image: &MetadataImage) -> Option<EventKind> {
+    let (mirror, change) = match (kind, image.mirrors.topics.get(&id), image.mirrors.fences.get(&id)) {
+        ("topic", Some(copy), fence) => {
+            let change = match copy.state {
+                TopicState::Paused => "paused",
+                TopicState::Stopped => "promoted",
+                TopicState::Mirroring if fence.is_some() => "reversed",
+                TopicState::Mirroring if old.is_some() => "resumed",
+                TopicState::Mirroring => "copied",
+            };
+            (copy.mirror.clone(), change)
+        }
+        ("fence", _, Some(mirror)) => (mirror.clone(), "fenced"),
+        // A reversal also removes the fence, but its topic stays read-only.
+        ("fence", _, None) if image.mirrors.owner_of_topic(id).is_none() => (old?, "unfenced"),
+        _ => return None,
+    };
+    Some(EventKind::MirrorChanged { mirror, topic: image.topics.get(&id)?.name.clone(), change: change.to_owned() })
+}
+
 fn config_change(record: &ConfigRecord<'_>, old: Option<String>, image: &MetadataImage) -> Option<EventKind> {
     let (name, key, new) =
         (record.resource_name.to_string(), &*record.name, record.value.as_deref().map(str::to_owned));
     let (topic, broker) = match record.resource_type {
         ConfigResource::TOPIC => (name, String::new()),
-        ConfigResource::BROKER if key.starts_with(metadata::mirror::KEY_PREFIX) => return None,
         // The first controller of a cluster writes this default by itself (KIP-966).
         ConfigResource::BROKER if key == MIN_INSYNC_REPLICAS && old.is_none() && image.brokers.is_empty() => {
             return None;
@@ -143,6 +200,12 @@ fn config_change(record: &ConfigRecord<'_>, old: Option<String>, image: &Metadat
         _ => return None,
     };
     let (is_set, was_set) = (new.is_some(), old.is_some());
+    let copy = image.topic_ids.get(&topic).and_then(|id| image.mirrors.topics.get(id));
+    let mirror = copy.filter(|copy| copy.state != TopicState::Stopped).map(|copy| copy.mirror.clone());
+    // Every new copy gets these settings, and those of a thousand topics would evict all other events.
+    if mirror.is_some() && !was_set && EFFECTIVE_SETTINGS.contains(&key) {
+        return None;
+    }
     let visible = |value: Option<String>| match record.resource_type {
         ConfigResource::TOPIC => Some(value.unwrap_or_default()),
         _ => visible_broker_value(key, &value.unwrap_or_default()),
@@ -160,6 +223,7 @@ fn config_change(record: &ConfigRecord<'_>, old: Option<String>, image: &Metadat
         was_set,
         has_values,
         is_secret: !has_values,
+        mirror: mirror.unwrap_or_default(),
     })
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use metadata::mirror::MirrorReport;
 use protocol::wire::Uuid;
 
 use crate::links::QuorumChannel;
@@ -30,6 +31,8 @@ pub struct NodeStatus {
     pub metadata_offset: i64,
     pub connections: usize,
     pub health: HealthStatus,
+    /// The reports have only the partitions that this broker leads, and no settings or cuts.
+    pub mirrors: BTreeMap<String, MirrorReport>,
 }
 
 /// The state of self-healing. The counters start with the process.

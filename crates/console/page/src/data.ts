@@ -284,3 +284,46 @@ export interface ChangeReport {
   partition?: number;
   offset?: number;
 }
+
+export interface MirrorLag {
+  records: number | null;
+  ms: number | null;
+  is_partial: boolean;
+}
+
+export interface MirrorPartition {
+  partition: number;
+  state: string;
+  end: number | null;
+  lag: MirrorLag | null;
+  problem: string | null;
+  cut: { offset: number; source_end: number | null; aborted_transactions: number } | null;
+}
+
+export interface MirrorTopic {
+  name: string;
+  state: string;
+  is_read_only: boolean;
+  partition_count: number;
+  lag: MirrorLag | null;
+  partitions: MirrorPartition[] | null;
+}
+
+export interface Mirror {
+  name: string;
+  source: string | null;
+  source_cluster_id: string | null;
+  is_running: boolean;
+  sync_age_ms: number | null;
+  lag: MirrorLag | null;
+  problem_count: number;
+  problems: { text: string; count: number; names: string[] }[];
+  topic_count: number;
+  topics: MirrorTopic[];
+  has_hidden_topics: boolean;
+}
+
+export interface Mirrors {
+  mirrors: Mirror[];
+  missing: number[];
+}

@@ -50,7 +50,7 @@ export function clock(ms: number): string {
 export const timeZone: string = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 export function sentence(text: string): string {
-  return text.replace(/^(the|this|a|no|broker|node|topic|group|share|streams) /, (word) => word[0].toUpperCase() + word.slice(1)) + (/[.?]$/.test(text) ? "" : ".");
+  return text.replace(/^(the|this|a|no|broker|node|topic|group|mirror|share|streams) /, (word) => word[0].toUpperCase() + word.slice(1)) + (/[.?]$/.test(text) ? "" : ".");
 }
 
 /** Names a client as `id at host`. Brokers write a slash before the host. */

@@ -8,6 +8,7 @@ import { currentRoute } from "./route";
 import { clusterView, nodeView } from "./views/cluster";
 import { timeline } from "./views/events";
 import { groupsView, groupView } from "./views/groups";
+import { mirrorsView } from "./views/mirrors";
 import { topicsView, topicView } from "./views/topics";
 import { loaded, notice } from "./widgets";
 
@@ -32,6 +33,7 @@ function showView(): void {
   else if (page === "topic" && name) topicView(main, route, signal);
   else if (page === "groups") groupsView(main, route, signal);
   else if (page === "group") groupView(main, name, route, signal);
+  else if (page === "mirrors") mirrorsView(main, route, signal);
   else if (page === "node") nodeView(main, name, signal);
   else if (page === "why") live<{ why: Why }>({ why: "why" }, signal, ({ why }) => update(main, h("h1", {}, "Events and their causes"), loaded(why, timeline)));
   else update(main, notice("bad", "This page does not exist."));

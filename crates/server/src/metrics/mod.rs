@@ -7,6 +7,7 @@ mod beans;
 mod exporter;
 mod health;
 mod measures;
+mod mirrors;
 mod naming;
 mod own;
 mod page;

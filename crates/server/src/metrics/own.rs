@@ -17,6 +17,7 @@ pub fn write(page: &mut Page, facts: &Facts) {
     if let Some(broker) = &status.broker {
         self::broker(page, broker);
     }
+    super::mirrors::write(page, &status.mirrors);
     super::health::write(page, &status.health);
     memory(page, &status.memory);
     moves(page, facts);

@@ -2,7 +2,7 @@
 
 import * as actions from "../actions";
 import { live, once } from "../api";
-import type { Load, Partition, Readers, TieredPartition, Topic, Topics, TopicSummary, Why } from "../data";
+import type { Load, Mirrors, Partition, Readers, TieredPartition, Topic, Topics, TopicSummary, Why } from "../data";
 import { Child, h, update } from "../dom";
 import { atLeast, count, number, rate, size } from "../format";
 import { visitor } from "../header";
@@ -13,6 +13,7 @@ import { topicConfigView } from "./configs";
 import { timeline } from "./events";
 import { groupList } from "./groups";
 import { loadColumns, loadGaps } from "./load";
+import { readOnlyNotice } from "./mirrors";
 import { recordsView } from "./records";
 
 const PARTITIONS_PER_PAGE = 200;
@@ -100,7 +101,9 @@ export function topicView(main: HTMLElement, { path, query }: Route, signal: Abo
   const labels = { strands: "Replicas", records: "Records", groups: "Groups", configuration: "Configuration", why: "Why?", ...(visitor.may_write && { produce: "Produce", change: "Change" }) };
   const links = Object.entries(labels).map(([id, label]) => h("a", { href: address(["topic", name, id]), "aria-current": id === tab && "page" }, label));
   const [tabs, place] = [h("nav", { class: "tabs", "aria-label": "Views" }, links), h("div")];
-  main.append(h("h1", {}, name), tabs, place);
+  const readOnly = h("div");
+  main.append(h("h1", {}, name), readOnly, tabs, place);
+  void once<Mirrors>(target(["mirrors"], { topic: name }), signal, ({ value }) => update(readOnly, readOnlyNotice(value)));
   void once<Readers>(target(["topics", name, "groups"]), signal, (readers) => {
     if (readers.value) links[2].append(` (${atLeast(readers.value.count, readers.value.unknown.length > 0)})`);
     // The events of a deleted topic still explain what happened to it.
