@@ -35,7 +35,10 @@ pub(super) fn report(
                 let (min_isr, in_sync) = (partition.effective_min_isr(), partition.state().isr.len());
                 format!("min.insync.replicas is {min_isr}, but the ISR had only {in_sync}")
             }
-            ErrorCode::MessageTooLarge | ErrorCode::InvalidRecord | ErrorCode::InvalidTimestamp => {
+            ErrorCode::MessageTooLarge
+            | ErrorCode::InvalidRecord
+            | ErrorCode::InvalidTimestamp
+            | ErrorCode::PolicyViolation => {
                 let of_record = part.record_errors.first().and_then(|fault| fault.batch_index_error_message.as_deref());
                 of_record.or(part.error_message.as_deref())?.to_owned()
             }

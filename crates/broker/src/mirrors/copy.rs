@@ -328,7 +328,8 @@ impl PartitionCopy {
             if !fault.is_transient()
                 && self.fault.as_ref().map(std::mem::discriminant) != Some(std::mem::discriminant(&fault))
             {
-                tracing::warn!(topic, partition = number, why = %fault, "the mirror has stopped copying the partition");
+                let why = fault.explain(world.image.mirrors.owner_of(self.key).unwrap_or_default(), topic);
+                tracing::warn!(topic, partition = number, why, "the mirror has stopped copying the partition");
             }
             self.is_suspect |= matches!(fault, Fault::Diverged(_) | Fault::Shorter | Fault::OtherRecords);
             self.retry(fault, now);
@@ -337,6 +338,9 @@ impl PartitionCopy {
 
     fn remedy(&self, fault: &Fault, is_agreed: bool, log: &Log, world: &World<'_>) -> Option<Truncation> {
         let is_blank = log.size_bytes() == 0 && log.latest_epoch().is_none();
+        // Kafka Streams deletes what it has processed, which may be before the mirror has fetched it.
+        let is_purged =
+            world.image.topics[&self.key.topic_id].name.ends_with("-repartition") && log.config().retention_ms < 0;
         match (fault, self.pending_cut(log, world)) {
             // The quarantine gets whole transactions, so that a replay can deliver those that the failover has aborted.
             (Fault::Diverged(_) | Fault::Shorter | Fault::OtherRecords | Fault::Overtaken(_), Some(cut)) => {
@@ -346,7 +350,9 @@ impl PartitionCopy {
             (&Fault::Diverged(offset), _) if is_agreed || offset >= log.end_offset() => {
                 Some(Truncation::To(offset, Reason::LostByLeader))
             }
-            (&Fault::Overtaken(start), _) if is_blank => Some(Truncation::StartOver(LeaderStart::requested(start))),
+            (&Fault::Overtaken(start), _) if is_blank || is_purged => {
+                Some(Truncation::StartOver(LeaderStart::requested(start)))
+            }
             (&Fault::Overtaken(start), _) if is_agreed => Some(Truncation::StartOver(LeaderStart::unrequested(start))),
             _ => None,
         }

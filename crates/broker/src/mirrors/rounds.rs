@@ -50,9 +50,10 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// The next round begins at once and looks at the settings of all topics.
+    /// The next round begins at once and looks at the settings of all topics. No earlier round counts any more.
     pub fn hurry(&mut self) {
         (self.began_ms, self.round, self.ended_ms, self.hurried_rounds) = (None, None, None, HURRIED_ROUNDS);
+        self.complete_ms = None;
     }
 
     pub fn add_to(&self, report: &mut MirrorReport, now_ms: i64) {

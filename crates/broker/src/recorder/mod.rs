@@ -144,9 +144,10 @@ impl Recorder {
             | EventKind::ShareSessionRefused { .. }
             | EventKind::ReaderOvertaken { .. }
             | EventKind::OffsetsDropped { .. } => &mut self.clients,
-            EventKind::OffsetsChanged { .. } | EventKind::GroupDeleted { .. } | EventKind::RecordsDeleted { .. } => {
-                &mut self.changes
-            }
+            EventKind::OffsetsChanged { .. }
+            | EventKind::GroupDeleted { .. }
+            | EventKind::RecordsDeleted { .. }
+            | EventKind::MirrorChanged { .. } => &mut self.changes,
             _ => &mut self.others,
         }
     }

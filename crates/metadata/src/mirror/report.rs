@@ -15,7 +15,7 @@ use super::{Cut, TopicState, Wire};
 pub struct Query {
     /// `None` selects all mirrors.
     pub mirror: Option<String>,
-    /// The broker looks at the source's topics and groups again at once.
+    /// The broker looks at the source's topics and groups again at once. [`MirrorReport::sync_age_ms`] is unknown until it has.
     pub refreshes: bool,
     /// The [recoverable](PartitionReport::is_recoverable) partitions of these topics go on.
     pub recovers: Vec<Uuid>,

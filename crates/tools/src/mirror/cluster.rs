@@ -1,7 +1,7 @@
 //! One side of a mirror: the connection, the commands, and the waiting for their effects.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
 use metadata::mirror::{Action, Command, CommandResult, MirrorReport, Query, Report, Wire};
@@ -10,7 +10,7 @@ use protocol::error::ErrorCode;
 use super::output::grouped;
 use super::reports::{ReportReader, UNSUPPORTED};
 use super::settings::{has_login, load};
-use super::wait::{Interrupt, POLL_MIN, poll};
+use super::wait::{Interrupt, poll};
 use crate::argparse::Parsed;
 use crate::bootstrap;
 use crate::client::{Client, ClientError, Settings, Target, Topic, Topics};
@@ -116,13 +116,14 @@ impl Cluster {
 
     /// Makes the brokers copy the source's topics and groups now, and waits for the end of that round.
     pub(super) fn await_round(&mut self, timeout: Duration, interrupt: &Interrupt) -> Result<MirrorReport, String> {
-        let start = Instant::now();
-        // The margin keeps rounding and jitter from making the new round look older than `start`.
-        std::thread::sleep(POLL_MIN);
-        self.query(Query { refreshes: true, ..Query::default() })?;
+        let mut is_requested = false;
         interrupt.poll(timeout, || {
-            let (elapsed_ms, mirror) = (start.elapsed().as_millis() as i64, self.mirror()?);
-            if mirror.sync_age_ms.is_some_and(|age_ms| age_ms < elapsed_ms) {
+            if !is_requested {
+                self.query(Query { refreshes: true, ..Query::default() })?;
+                is_requested = self.silent_brokers().next().is_none();
+            }
+            let mirror = self.mirror()?;
+            if is_requested && mirror.sync_age_ms.is_some() {
                 return Ok(mirror);
             }
             let silent = self.silent_brokers().map(|(id, error)| format!("broker {id} does not answer: {error}"));

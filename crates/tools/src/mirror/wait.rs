@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-pub const POLL_MIN: Duration = Duration::from_millis(10);
+const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(250);
 
 /// Repeats `attempt` until it succeeds, and returns its last error after `timeout`.
