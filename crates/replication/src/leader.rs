@@ -36,6 +36,7 @@ pub struct Leader {
     pub(crate) retry_ms: i64,
     since_ms: i64,
     pub(crate) source: Option<Box<SourceFetch>>,
+    pub(crate) has_truncated: bool,
 }
 
 impl Leader {
@@ -47,6 +48,7 @@ impl Leader {
             retry_ms: i64::MIN,
             since_ms: now.mono_ms,
             source: None,
+            has_truncated: false,
         }
     }
 
@@ -95,7 +97,7 @@ impl Leader {
 
     /// Only the leader of a mirror truncates. A follower that was further has to show where it is now.
     pub(crate) fn on_truncated(&mut self, end: Offset) {
-        self.epoch_start = self.epoch_start.min(end);
+        (self.epoch_start, self.has_truncated) = (self.epoch_start.min(end), true);
         self.followers.iter_mut().filter(|f| f.log_end > end).for_each(|f| f.log_end = Offset::NONE);
     }
 

@@ -116,6 +116,10 @@ impl ResponseHandler<'_> {
             Err(AppendError::Storage(error)) => return self.fail_fetch(error, world),
             Err(error) => return self.halt(key, Halt::BadBatch(error.to_string()), world),
         }
+        // A rebuild that waited for the next leader epoch would delay a failover.
+        if partition.log().end_offset().0 >= data.high_watermark && partition.log_mut().on_caught_up(world.now) {
+            self.notices.push(Notice::CheckDamage(key));
+        }
         if partition.is_far_ahead() || partition.log().is_congested(1) {
             FetcherOutcome::Backoff { until_ms: world.now.mono_ms + AHEAD_BACKOFF_MS }
         } else if asked != partition.upstream_position() {

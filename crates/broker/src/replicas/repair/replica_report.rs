@@ -58,7 +58,9 @@ impl DamageList {
 
     /// Checks each listed replica again, because retention or a truncation may have removed its damage.
     pub fn damage_reports(&self, table: &ReplicaTable) -> impl Iterator<Item = (PartitionKey, Impairment)> {
-        self.local.keys().filter_map(|key| Some((*key, self.damage_of(*key, table)?)))
+        // A compacted log needs a rebuild after a truncation, and the report of that moves the leadership.
+        let is_due = |key: &&PartitionKey| table.partition(**key).is_none_or(|p| !p.has_unreplicated_truncation());
+        self.local.keys().filter(is_due).filter_map(|key| Some((*key, self.damage_of(*key, table)?)))
     }
 
     pub fn replica_report(&self, table: &ReplicaTable) -> ReplicaReport {
