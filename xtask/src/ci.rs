@@ -60,6 +60,7 @@ fn computing() -> Vec<Stage> {
         // It uses one core for minutes, so the other core would idle if it came last.
         Stage::new("request work", request_work::stage),
         Stage::new("durability", durability),
+        Stage::new("simulated mirrors", |root| simulate(root, &["--mirrors", "50"])),
         Stage::new("quorum faults", |root| {
             // The sample below can miss the examples of the limits, and the cases that once failed.
             for case in [

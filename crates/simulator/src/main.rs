@@ -58,7 +58,8 @@ usage: simulator --seed N [--print]    runs one seed and prints its digest and v
        simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds
        simulator --unclean N           mixes compaction with unclean elections, lag and damage, for N seeds
        simulator --tiered-damage N     damages the local segments and the remote copies of a tiered topic, for N seeds
-                 [--case TEXT]         only the cases of these seven whose names contain TEXT (--print shows the log)
+       simulator --mirrors N           mirrors between two faulty clusters: named cases, and N seeds from --from, or only --seed
+                 [--case TEXT]         only the cases of these eight whose names contain TEXT (--print shows the log)
                  [--one-in N]          only a sample of them, drawn with the seed --from
        simulator --hot-path NAME       sends a fixed series of requests, for counting instructions
        simulator --extreme-requests TEXT   does the same with the most expensive requests whose description contains TEXT";
@@ -154,6 +155,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--histories" => options.suite = Some(Suite::Histories(number(value()?)?)),
             "--unclean" => options.suite = Some(Suite::UncleanElections(number(value()?)?)),
             "--tiered-damage" => options.suite = Some(Suite::TieredDamage(number(value()?)?)),
+            "--mirrors" => options.suite = Some(Suite::Mirrors(number(value()?)?)),
             "--one-in" => options.one_in = number(value()?)?.max(1),
             "--case" => options.case = value()?,
             "--print" => options.is_printed = true,
@@ -171,6 +173,9 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
     }
     if options.workload.is_some() && (options.seeds.is_none() || options.seed.is_some() || options.from == 0) {
         return Err("--workload needs --seeds, and counts --from from 1".to_owned());
+    }
+    if let (Some(Suite::Mirrors(_)), Some(seed)) = (options.suite, options.seed) {
+        (options.suite, options.from, options.case) = (Some(Suite::Mirrors(1)), seed, format!("seed {seed}:"));
     }
     Ok(options)
 }
@@ -210,7 +215,7 @@ fn run_suite(suite: Suite, options: &Options) -> bool {
     }));
     let share = |thread: usize| {
         let (mut number, mut run, mut failed) = (0, 0, 0);
-        durability::run(suite, &mut |name, case| {
+        durability::run(suite, options.from, &mut |name, case| {
             number += 1;
             let is_sampled = fastrand::Rng::with_seed(number as u64 + (options.from << 32)).u64(0..options.one_in) == 0;
             if number % threads == thread && is_sampled && name.contains(&options.case) {

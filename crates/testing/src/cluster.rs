@@ -1,4 +1,4 @@
-//! An in-process cluster whose network and disks have no latency.
+//! An in-process cluster whose disks have no latency, and whose network has none by default.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -21,6 +21,8 @@ pub const PORT_TAKEN: u16 = 666;
 /// The port of each node's first listener, the broker listener. Controllers listen on the next
 /// port.
 const BROKER_PORT: u16 = 9092;
+/// Other nodes reach a node's third listener on this port.
+pub const THIRD_PORT: u16 = 9192;
 /// Nodes that are still busy after this many rounds at one instant are in a livelock.
 const ROUNDS_MAX: usize = 10_000;
 
@@ -33,13 +35,27 @@ pub struct Member {
 }
 
 type Tamper = Box<dyn FnMut(i32, &mut Vec<u8>)>;
+/// Both ends of a connection between nodes: (dialling node, link) and (listening node, conn).
+type Wire = ((i32, LinkId), (i32, ConnId));
+
+/// The network between one member and the broker listener of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    Open,
+    /// Each response takes this many milliseconds.
+    Slow(i64),
+    Broken,
+}
 
 /// Nodes address each other by host name: member 1 is `host1`.
 pub struct Cluster {
     pub members: BTreeMap<i32, Member>,
     pub now: Now,
-    /// Both ends of a connection between nodes: (dialling node, link) and (listening node, conn).
-    wires: Vec<((i32, LinkId), (i32, ConnId))>,
+    wires: Vec<Wire>,
+    /// The routes that are not [`Route::Open`], by dialling and listening member.
+    routes: BTreeMap<(i32, i32), Route>,
+    /// The responses on slow routes, each with the time of its arrival.
+    in_transit: Vec<(i64, Wire, Vec<u8>)>,
     conn_next: u64,
     queue: VecDeque<Event>,
     /// Requests that the nodes have not read yet.
@@ -99,6 +115,8 @@ impl Cluster {
             members: BTreeMap::new(),
             now: Now { mono_ms: 1_000_000, wall_ms },
             wires: Vec::new(),
+            routes: BTreeMap::new(),
+            in_transit: Vec::new(),
             conn_next: 1,
             queue: VecDeque::new(),
             unread: BTreeMap::new(),
@@ -196,9 +214,19 @@ impl Cluster {
     /// affected.
     pub fn isolate_brokers(&mut self) {
         self.are_brokers_isolated = true;
+        self.break_broker_wires(|_| true);
+    }
+
+    pub fn set_route(&mut self, dialler: i32, listener: i32, route: Route) {
+        self.routes.insert((dialler, listener), route);
+        self.routes.retain(|_, route| *route != Route::Open);
+        self.break_broker_wires(|ends| route == Route::Broken && ends == (dialler, listener));
+    }
+
+    fn break_broker_wires(&mut self, breaks: impl Fn((i32, i32)) -> bool) {
         let now = self.now;
         for ((dialler, link), (listener, conn)) in std::mem::take(&mut self.wires) {
-            if !self.to_brokers.contains(&conn) {
+            if !self.to_brokers.contains(&conn) || !breaks((dialler, listener)) {
                 self.wires.push(((dialler, link), (listener, conn)));
                 continue;
             }
@@ -247,6 +275,7 @@ impl Cluster {
             }
             let running = self.members.iter().filter(|(id, _)| !self.paused.contains(id));
             let deadlines = running.filter_map(|(_, m)| m.node.as_ref()).map(Node::next_deadline);
+            let deadlines = deadlines.chain(self.in_transit.iter().map(|(ms, ..)| *ms));
             let next = deadlines.min().unwrap_or(i64::MAX).max(self.now.mono_ms + 1).min(end);
             self.now.wall_ms += next - self.now.mono_ms;
             self.now.mono_ms = next;
@@ -255,6 +284,9 @@ impl Cluster {
 
     /// Runs the nodes until all are idle, without advancing the clock.
     pub fn settle(&mut self) {
+        let arrived = self.in_transit.extract_if(.., |(ms, ..)| *ms <= self.now.mono_ms);
+        let arrived = arrived.filter(|(_, wire, _)| self.wires.contains(wire));
+        self.queue.extend(arrived.map(|(_, ((id, link), _), bytes)| Event::Answer(id, link, bytes)));
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "the nodes never become idle");
             let mut busy = false;
@@ -339,7 +371,7 @@ impl Cluster {
             Effect::Respond { conn, frame, .. } => {
                 let bytes = assemble(&frame);
                 match self.wires.iter().find(|(_, to)| *to == (id, conn)) {
-                    Some(((dialler, link), _)) => self.queue.push_back(Event::Answer(*dialler, *link, bytes)),
+                    Some(wire) => self.respond(*wire, bytes),
                     None => self.answers.entry(conn).or_default().push_back(bytes),
                 }
             }
@@ -368,6 +400,18 @@ impl Cluster {
                 }
                 None => panic!("node {id}: {message}"),
             },
+        }
+    }
+
+    /// A response never overtakes an earlier one.
+    fn respond(&mut self, wire @ ((dialler, link), (listener, conn)): Wire, bytes: Vec<u8>) {
+        let own_ms = match self.routes.get(&(dialler, listener)) {
+            Some(Route::Slow(ms)) if self.to_brokers.contains(&conn) => Some(self.now.mono_ms + ms),
+            _ => None,
+        };
+        match own_ms.max(self.in_transit.iter().rfind(|(_, of, _)| *of == wire).map(|(ms, ..)| *ms)) {
+            Some(ms) => self.in_transit.push((ms, wire, bytes)),
+            None => self.queue.push_back(Event::Answer(dialler, link, bytes)),
         }
     }
 
@@ -414,14 +458,15 @@ impl Cluster {
     fn dial(&mut self, id: i32, link: LinkId, host: &str, port: u16) {
         let target = host.strip_prefix("host").and_then(|n| n.parse().ok()).unwrap_or(-1);
         let to_broker = port == BROKER_PORT;
+        let is_broken = self.are_brokers_isolated || self.routes.get(&(id, target)) == Some(&Route::Broken);
         let conn = if self.frozen.contains(&target) {
             // The kernel of a frozen process still accepts the connection.
             self.conn_next += 1;
             ConnId(self.conn_next - 1)
-        } else if self.node(target).is_none() || self.are_brokers_isolated && to_broker {
+        } else if self.node(target).is_none() || is_broken && to_broker {
             return self.queue.push_back(Event::Down(id, link, true));
         } else {
-            let conn = self.connect(target, usize::from(!to_broker));
+            let conn = self.connect(target, if port == THIRD_PORT { 2 } else { usize::from(!to_broker) });
             if to_broker {
                 self.to_brokers.insert(conn);
             }

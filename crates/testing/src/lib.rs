@@ -13,7 +13,7 @@ use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::{Disk, MetaProperties};
 
-pub use cluster::{Cluster, Member, PORT_TAKEN};
+pub use cluster::{Cluster, Member, PORT_TAKEN, Route, THIRD_PORT};
 pub use limited_node::LimitedNode;
 
 /// Formats directories like `zwirn storage format`, but without bootstrap records. The first

@@ -9,6 +9,7 @@ pub mod damage;
 mod histories;
 mod ledger;
 mod matrix;
+mod mirrors;
 mod pairs;
 mod quorum;
 pub mod rig;
@@ -31,13 +32,17 @@ pub enum Suite {
     UncleanElections(u64),
     /// Runs this many seeds.
     TieredDamage(u64),
+    /// Runs the named cases, and this many seeds.
+    Mirrors(u64),
 }
 
-pub fn run(suite: Suite, cases: &mut Cases<'_>) {
+/// Only the mirrors count from `first_seed`.
+pub fn run(suite: Suite, first_seed: u64, cases: &mut Cases<'_>) {
     match suite {
         Suite::DamageMatrix => matrix::run(cases),
         Suite::DamagePairs => pairs::run(cases),
         Suite::QuorumFaults => quorum::run(cases),
+        Suite::Mirrors(count) => mirrors::run(first_seed..first_seed + count, cases),
         Suite::CrashPoints => crashes::run(cases),
         Suite::UncleanElections(count) => {
             (1..=count).for_each(|seed| cases(&format!("elections {seed}:"), &|| unclean::run(seed)))

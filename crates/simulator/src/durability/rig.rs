@@ -1,7 +1,9 @@
 //! Three nodes, and what an operator can do with them. Node 3 is a controller, unless a fourth node is the only one.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use metadata::image::Partition;
 use protocol::api::ApiKey;
@@ -16,6 +18,7 @@ use testing::Cluster;
 
 use crate::client::{decoded, frame};
 
+pub const CLUSTER_IDS: [&str; 2] = ["c2ltdWxhdGVkY2x1c3RlcQ", "c2ltdWxhdGVkbWlycm9ycw"];
 pub const TOPIC: &str = "t";
 pub const CONTROLLER: i32 = 3;
 pub const LOG_DIRS: [&str; 2] = ["/data", "/more"];
@@ -56,6 +59,8 @@ pub struct Rig {
     /// The voters are in the metadata log (KIP-853), and not in the configuration.
     is_dynamic: bool,
     settings: String,
+    /// In a rig with two clusters, the requests go to the one with these members.
+    pub selected: Option<RangeInclusive<i32>>,
 }
 
 impl Rig {
@@ -67,7 +72,7 @@ impl Rig {
         let mut rig = Rig::empty(voters, is_dynamic, settings);
         for id in 1..=voters.iter().copied().fold(CONTROLLER, i32::max) {
             let disk = MemDisk::new();
-            testing::format(&disk, "c2ltdWxhdGVkY2x1c3RlcQ", id, &[LOG_DIRS[0], LOG_DIRS[1], METADATA_DIR]);
+            testing::format(&disk, CLUSTER_IDS[0], id, &[LOG_DIRS[0], LOG_DIRS[1], METADATA_DIR]);
             rig.cluster.add(id, disk, rig.config(id, &LOG_DIRS));
         }
         voters.iter().filter(|_| is_dynamic).for_each(|id| rig.write_initial_voters(*id));
@@ -76,10 +81,26 @@ impl Rig {
         rig
     }
 
+    /// Members 1 to 3 are one cluster, and 4 to 6 another. All are voters. `{id}` in the settings stands for the node's id.
+    pub fn with_two_clusters(settings: &str) -> Rig {
+        let mut rig = Rig::empty(&[], false, settings);
+        for (ids, cluster_id) in [1..=3, 4..=6].into_iter().zip(CLUSTER_IDS) {
+            rig.voters = ids.clone().collect();
+            for id in ids {
+                let disk = MemDisk::new();
+                testing::format(&disk, cluster_id, id, &[LOG_DIRS[0], METADATA_DIR]);
+                rig.cluster.add(id, disk, rig.config(id, &LOG_DIRS[..1]));
+            }
+        }
+        rig.start_all();
+        assert!(rig.until(20_000, |rig| rig.cluster.is_ready()), "undamaged clusters start");
+        rig
+    }
+
     fn empty(voters: &[i32], is_dynamic: bool, settings: &str) -> Rig {
         let mut cluster = Cluster::new(1_700_000_000_000);
         (cluster.fatal, cluster.close_reasons) = (Some(Vec::new()), Some(Vec::new()));
-        Rig { cluster, voters: voters.to_vec(), is_dynamic, settings: settings.to_owned() }
+        Rig { cluster, voters: voters.to_vec(), is_dynamic, settings: settings.to_owned(), selected: None }
     }
 
     /// Writes the snapshot that `zwirn storage format --initial-controllers` writes.
@@ -147,7 +168,7 @@ impl Rig {
             "node.id={id}\nlisteners=PLAINTEXT://host{id}:9092{roles}\ncontroller.quorum.{quorum}\n\
              log.dirs={}\nmetadata.log.dir={METADATA_DIR}\n{SETTINGS}{}",
             log_dirs.join(","),
-            self.settings
+            self.settings.replace("{id}", &id.to_string())
         );
         NodeConfig::from_text(&text, "rig", &[]).expect("a valid configuration").0
     }
@@ -213,15 +234,32 @@ impl Rig {
         }
     }
 
-    /// A topic's id and its only partition, as the last running node knows them.
+    /// The last running node, or the one with the newest metadata in the selected cluster.
+    pub fn contact(&self) -> Option<(i32, &MetadataImage)> {
+        let mut running = self.cluster.members.iter().filter_map(|(id, m)| Some((*id, m.node.as_ref()?)));
+        let found = match &self.selected {
+            Some(ids) => {
+                running.filter(|(id, _)| ids.contains(id)).max_by_key(|(_, node)| node.status().metadata_offset)
+            }
+            None => running.next_back(),
+        };
+        found.map(|(id, node)| (id, node.image()))
+    }
+
+    pub fn leader_of(&self, (topic, number): (&str, i32)) -> Option<i32> {
+        let state = self.contact()?.1.topic(topic)?.partitions.get(&number)?;
+        Some(state.leader.0).filter(|id| *id > 0 && self.is_running(*id))
+    }
+
+    /// A topic's id and its first partition.
     pub fn partition(&self, topic: &str) -> Option<(Uuid, &Partition)> {
-        let image = self.cluster.members.values().rev().find_map(|member| member.node.as_ref())?.image();
+        let image = self.contact()?.1;
         let PartitionKey { topic_id: id, .. } = image.partition_key(topic, 0)?;
         Some((id, image.partition(id, 0)?))
     }
 
     pub fn leader(&self, topic: &str) -> Option<i32> {
-        self.partition(topic).map(|(_, state)| state.leader.0).filter(|id| *id > 0 && self.is_running(*id))
+        self.leader_of((topic, 0))
     }
 
     /// Whether all nodes serve, and every replica of the topic is open, undamaged and in sync.
@@ -251,10 +289,8 @@ impl Rig {
         self.cluster.answers.remove(&conn)?.pop_front()
     }
 
-    fn ask_controller(&mut self, key: ApiKey, version: i16, request: &impl Message) {
-        if let Some(id) = self.cluster.ids().pop() {
-            self.ask(id, key, version, request);
-        }
+    pub fn ask_controller(&mut self, key: ApiKey, version: i16, request: &impl Message) -> Option<Vec<u8>> {
+        self.ask(self.contact()?.0, key, version, request)
     }
 
     pub fn create(&mut self, topic: &str, replicas: &[i32], configs: &[(&str, &str)]) {
@@ -277,7 +313,11 @@ impl Rig {
     }
 
     pub fn delete_topic(&mut self) {
-        let request = DeleteTopicsRequest { topic_names: vec![TOPIC.into()], timeout_ms: 1_000, ..Default::default() };
+        self.delete(TOPIC);
+    }
+
+    pub fn delete(&mut self, topic: &str) {
+        let request = DeleteTopicsRequest { topic_names: vec![topic.into()], timeout_ms: 1_000, ..Default::default() };
         self.ask_controller(ApiKey::DeleteTopics, 5, &request);
     }
 
@@ -286,16 +326,18 @@ impl Rig {
     }
 
     pub fn set_on_topic(&mut self, topic: &str, name: &str, value: &str) {
-        self.alter_config((2, topic), name, value);
+        self.alter_config((2, topic), name, Some(value));
     }
 
     pub fn set_on_brokers(&mut self, name: &str, value: &str) {
-        self.alter_config((4, ""), name, value);
+        self.alter_config((4, ""), name, Some(value));
     }
 
-    fn alter_config(&mut self, (resource_type, resource): (i8, &str), name: &str, value: &str) {
+    /// A key without a value is removed.
+    pub fn alter_config(&mut self, (resource_type, resource): (i8, &str), name: &str, value: Option<&str>) {
         use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-        let configs = vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
+        let (config_operation, value) = (i8::from(value.is_none()), value.map(Into::into));
+        let configs = vec![AlterableConfig { name: name.into(), config_operation, value, ..Default::default() }];
         let resource =
             AlterConfigsResource { resource_type, resource_name: resource.into(), configs, ..Default::default() };
         let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
@@ -331,7 +373,7 @@ impl Rig {
         self.leader(topic) == Some(id)
     }
 
-    fn elect(&mut self, topic: &str, election_type: i8) {
+    pub fn elect(&mut self, topic: &str, election_type: i8) {
         let topic =
             elect_leaders_request::TopicPartitions { topic: topic.into(), partitions: vec![0], ..Default::default() };
         let request = ElectLeadersRequest { election_type, topic_partitions: Some(vec![topic]), ..Default::default() };
@@ -353,22 +395,30 @@ impl Rig {
     }
 
     pub fn delete_records(&mut self, offset: i64) {
+        self.delete_topic_records(TOPIC, offset);
+    }
+
+    pub fn delete_topic_records(&mut self, topic: &str, offset: i64) {
         use delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
         let partitions = vec![DeleteRecordsPartition { offset, ..Default::default() }];
-        let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+        let topics = vec![DeleteRecordsTopic { name: topic.into(), partitions, ..Default::default() }];
         let request = DeleteRecordsRequest { topics, timeout_ms: 1_000, ..Default::default() };
-        self.leader(TOPIC).and_then(|leader| self.ask(leader, ApiKey::DeleteRecords, 2, &request));
+        self.leader(topic).and_then(|leader| self.ask(leader, ApiKey::DeleteRecords, 2, &request));
     }
 
     /// Returns the base offset if the batch is acknowledged with acks=all.
     pub fn produce(&mut self, topic: &str, batch: Vec<u8>) -> Option<i64> {
+        self.produce_to((topic, 0), batch)
+    }
+
+    pub fn produce_to(&mut self, (topic, index): (&str, i32), batch: Vec<u8>) -> Option<i64> {
         use produce_request::{PartitionProduceData, TopicProduceData};
         let records = Some(protocol::wire::Records::Inline(batch.into()));
-        let partition_data = vec![PartitionProduceData { records, ..Default::default() }];
+        let partition_data = vec![PartitionProduceData { index, records, ..Default::default() }];
         let topic_data = vec![TopicProduceData { name: topic.into(), partition_data, ..Default::default() }];
         let transactional_id = Some("rig".into());
         let request = ProduceRequest { transactional_id, acks: -1, timeout_ms: 500, topic_data, ..Default::default() };
-        let answer = self.ask(self.leader(topic)?, ApiKey::Produce, 9, &request)?;
+        let answer = self.ask(self.leader_of((topic, index))?, ApiKey::Produce, 9, &request)?;
         let response = decoded::<ProduceRequest<'_>>(&answer, 9).ok()?;
         let part = response.responses.first()?.partition_responses.first()?;
         (part.error_code == 0).then_some(part.base_offset)
@@ -376,12 +426,21 @@ impl Rig {
 
     /// Writes a marker as a transaction coordinator would, and returns `None` unless that is acknowledged.
     pub fn end_transaction(&mut self, topic: &str, producer_id: i64, transaction_result: bool) -> Option<()> {
+        self.write_marker((topic, 0), producer_id, transaction_result)
+    }
+
+    pub fn write_marker(
+        &mut self,
+        (topic, index): (&str, i32),
+        producer_id: i64,
+        transaction_result: bool,
+    ) -> Option<()> {
         use write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
         let topics =
-            vec![WritableTxnMarkerTopic { name: topic.into(), partition_indexes: vec![0], ..Default::default() }];
+            vec![WritableTxnMarkerTopic { name: topic.into(), partition_indexes: vec![index], ..Default::default() }];
         let markers = vec![WritableTxnMarker { producer_id, transaction_result, topics, ..Default::default() }];
         let request = WriteTxnMarkersRequest { markers, ..Default::default() };
-        let answer = self.ask(self.leader(topic)?, ApiKey::WriteTxnMarkers, 1, &request)?;
+        let answer = self.ask(self.leader_of((topic, index))?, ApiKey::WriteTxnMarkers, 1, &request)?;
         let response = decoded::<WriteTxnMarkersRequest<'_>>(&answer, 1).ok()?;
         (response.markers.first()?.topics.first()?.partitions.first()?.error_code == 0).then_some(())
     }
