@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::env::{Env, Side, Variables, expect, wait_until};
 use crate::ports::free_ports;
+use crate::process;
 use crate::wire::{self, Metadata};
 
 /// The last JVM of a cluster sometimes waits five minutes for a controller to allow its shutdown. It is killed after
@@ -19,6 +20,7 @@ const READY_MAX: Duration = Duration::from_secs(90);
 
 pub struct Cluster {
     pub dir: PathBuf,
+    id: &'static str,
     binary: PathBuf,
     variables: Variables,
     pub nodes: Vec<Node>,
@@ -40,6 +42,7 @@ pub struct Node {
 
 /// Any sixteen bytes will do.
 pub const CLUSTER_ID: &str = "Zndpcm4tc3Rvcmllcy0tLQ";
+const SECOND_CLUSTER_ID: &str = "Zndpcm4tc2Vjb25kLS0tLQ";
 /// The directory ids of a dynamic quorum's first voters.
 pub const DIRECTORIES: [&str; 3] = ["ZGlyZWN0b3J5LW9mLTAwMQ", "ZGlyZWN0b3J5LW9mLTAwMg", "ZGlyZWN0b3J5LW9mLTAwMw"];
 
@@ -136,7 +139,14 @@ impl Cluster {
                 starts: 0,
             });
         }
-        Ok(Cluster { dir, binary: env.binary.clone(), variables: env.node_variables, nodes, is_told: false })
+        Ok(Cluster {
+            dir,
+            id: CLUSTER_ID,
+            binary: env.binary.clone(),
+            variables: env.node_variables,
+            nodes,
+            is_told: false,
+        })
     }
 
     /// Starts three combined Zwirn nodes and waits until they serve.
@@ -152,10 +162,27 @@ impl Cluster {
         count: usize,
         extra: &dyn Fn(&Plan) -> String,
     ) -> Result<Cluster, String> {
+        Cluster::serving_with_id(env, side, name, CLUSTER_ID, count, extra)
+    }
+
+    /// Starts Zwirn nodes whose cluster id differs from [`CLUSTER_ID`], as a mirror requires.
+    pub fn start_second(env: &Env, name: &str, count: usize, extra: &str) -> Result<Cluster, String> {
+        Cluster::serving_with_id(env, Side::Zwirn, name, SECOND_CLUSTER_ID, count, &|_| extra.to_owned())
+    }
+
+    fn serving_with_id(
+        env: &Env,
+        side: Side,
+        name: &str,
+        id: &'static str,
+        count: usize,
+        extra: &dyn Fn(&Plan) -> String,
+    ) -> Result<Cluster, String> {
         let mut cluster = Cluster::lay_out(env, name, count, &|plan| {
             let (voters, listeners) = (plan.static_voters(count), plan.combined_listeners());
             format!("process.roles=broker,controller\n{voters}{listeners}{}", extra(plan))
         })?;
+        cluster.id = id;
         let ids = 1..=count as i32;
         ids.clone().try_for_each(|id| cluster.format_as(env, side, id, &[]))?;
         ids.clone().try_for_each(|id| cluster.start_as(env, side, id))?;
@@ -170,7 +197,7 @@ impl Cluster {
     /// Formats a node with the tool of either implementation.
     pub fn format_as(&self, env: &Env, side: Side, id: i32, flags: &[&str]) -> Result<(), String> {
         let config = self.node(id).properties.to_string_lossy().into_owned();
-        let args = [&["format", "-t", CLUSTER_ID, "-c", &config][..], flags].concat();
+        let args = [&["format", "-t", self.id, "-c", &config][..], flags].concat();
         let said = match side {
             Side::Zwirn => env.zwirn(&[&["storage"][..], &args].concat()),
             Side::Kafka => env.kafka("kafka.tools.StorageTool", &args, ""),
@@ -317,20 +344,12 @@ impl Cluster {
 
     /// Resident memory of a node in MB.
     pub fn resident_mb(&self, id: i32) -> Option<u64> {
-        let pid = self.node(id).child.as_ref()?.id();
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-        line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kb| kb / 1024)
+        process::resident_mb(self.node(id).child.as_ref()?.id())
     }
 
     /// Processor time of a node so far, in seconds.
     pub fn cpu_seconds(&self, id: i32) -> Option<f64> {
-        let pid = self.node(id).child.as_ref()?.id();
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);
-        let (user, system) = (fields.next()?.parse::<f64>().ok()?, fields.next()?.parse::<f64>().ok()?);
-        // The unit of these fields is 10 ms on every Linux that matters.
-        Some((user + system) / 100.0)
+        process::cpu_seconds(self.node(id).child.as_ref()?.id())
     }
 
     /// Returns the addresses of the running nodes, or of all nodes if none runs.

@@ -34,13 +34,24 @@ impl Kafka {
 
     /// Downloads the jars unless they are cached.
     pub fn of_version(root: &Path, version: &str) -> Result<Kafka, Missing> {
-        let dir = root.join(format!("target/kafka-{version}"));
+        Kafka::install(root, "kafka", &["kafka_2.13", "kafka-tools", "kafka-shell"], version)
+    }
+
+    /// As [`Kafka::of_version`], with only one of Kafka's artifacts and its dependencies.
+    pub fn of_artifact(root: &Path, name: &str, version: &str) -> Result<Kafka, Missing> {
+        Kafka::install(root, name, &[name], version)
+    }
+
+    fn install(root: &Path, prefix: &str, names: &[&str], version: &str) -> Result<Kafka, Missing> {
+        let mut artifacts = Vec::from_iter(names.iter().map(|name| ("org.apache.kafka", *name, version)));
+        artifacts.push(log_binding(version));
+        let dir = root.join(format!("target/{prefix}-{version}"));
         let libs = dir.join("libs");
-        require(if is_complete(&libs, version) { &["java", "javac"] } else { &["java", "javac", "mvn"] })?;
+        require(if is_complete(&libs, &artifacts) { &["java", "javac"] } else { &["java", "javac", "mvn"] })?;
         let _alone = lock(&dir).map_err(|e| Missing::new(format!("{}: {e}", dir.display())))?;
-        if !is_complete(&libs, version) {
+        if !is_complete(&libs, &artifacts) {
             println!("    fetching Apache Kafka {version} into {}", libs.display());
-            download(|| fetch(&dir, &libs, &kafka_artifacts(version)))?;
+            download(|| fetch(&dir, &libs, &artifacts))?;
         }
         let (file, text, property) = if logs_by_log4j_1(version) {
             ("log4j.properties", LOG4J_1_CONFIG, "log4j.configuration=file:")
@@ -131,7 +142,7 @@ fn lock(dir: &Path) -> std::io::Result<File> {
 }
 
 fn logs_by_log4j_1(version: &str) -> bool {
-    version.starts_with("3.")
+    version.starts_with("2.") || version.starts_with("3.")
 }
 
 /// Returns the Maven coordinates of the SLF4J binding for this version.
@@ -144,20 +155,12 @@ fn log_binding(version: &str) -> Artifact<'static> {
 }
 
 /// Whether a Maven download has completed in this directory.
-fn is_complete(libs: &Path, version: &str) -> bool {
-    let has = |artifact: &str, version: &str| libs.join(format!("{artifact}-{version}.jar")).is_file();
-    let (_, binding, binding_version) = log_binding(version);
-    ["kafka_2.13", "kafka-tools", "kafka-shell", "kafka-clients"].iter().all(|a| has(a, version))
-        && has(binding, binding_version)
+fn is_complete(libs: &Path, artifacts: &[Artifact<'_>]) -> bool {
+    artifacts.iter().all(|(_, name, version)| libs.join(format!("{name}-{version}.jar")).is_file())
 }
 
 /// The group, name and version of a Maven artifact.
 type Artifact<'a> = (&'a str, &'a str, &'a str);
-
-fn kafka_artifacts(version: &str) -> Vec<Artifact<'_>> {
-    let kafka = ["kafka_2.13", "kafka-tools", "kafka-shell"].map(|name| ("org.apache.kafka", name, version));
-    [&kafka[..], &[log_binding(version)]].concat()
-}
 
 fn fetch(dir: &Path, libs: &Path, artifacts: &[Artifact<'_>]) -> Result<(), String> {
     let failed = |e: std::io::Error| format!("{}: {e}", dir.display());

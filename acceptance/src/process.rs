@@ -70,6 +70,21 @@ pub fn target_dir(root: &Path) -> PathBuf {
     }
 }
 
+pub fn resident_mb(pid: u32) -> Option<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
+    line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kb| kb / 1024)
+}
+
+/// Returns the user and system time of a process so far.
+pub fn cpu_seconds(pid: u32) -> Option<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);
+    let (user, system) = (fields.next()?.parse::<f64>().ok()?, fields.next()?.parse::<f64>().ok()?);
+    // The unit of these fields is 10 ms on every Linux that matters.
+    Some((user + system) / 100.0)
+}
+
 /// The result of a finished command.
 #[derive(Clone, Debug)]
 pub struct Output {

@@ -24,6 +24,7 @@ mod kraft_version;
 mod kubernetes;
 mod listeners;
 mod lost_metadata;
+mod mirror;
 mod monitoring;
 mod move_dirs;
 mod oauth;
@@ -85,6 +86,9 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story compaction", true, compaction::story),
     ("story tiered", true, tiered::story),
     ("story tiered-kafka", true, tiered::on_kafka),
+    ("story mirror-drill", true, mirror::drill::story),
+    ("story mirror-kafka", true, mirror::kafka::story),
+    ("story mirror-zookeeper", true, mirror::zookeeper::story),
     ("story monitoring", false, monitoring::story),
     ("story kubernetes", false, kubernetes::story),
     ("story disk-full", false, disks::full),
@@ -129,7 +133,8 @@ const STORIES: &[(&str, bool, Story)] = &[
 ];
 
 /// These run only with `--long`, because shorter stories, `takeover` or the simulator cover the same ground.
-const LONG: [&str; 16] = [
+const LONG: [&str; 17] = [
+    "story mirror-zookeeper",
     "story tiered-kafka",
     "story share-move",
     "story streams-groups",
@@ -164,6 +169,7 @@ const THREADED: &[&str] = &[
     "threaded story consumer-groups",
     "threaded story transactions",
     "threaded story tiered",
+    "threaded story mirror-drill",
     "threaded story verify",
     "threaded story why",
 ];
