@@ -45,7 +45,7 @@ pub fn repeat(time: Duration, mut action: impl FnMut() -> Result<(), String>) ->
     Ok(latencies)
 }
 
-fn batch(records: u64) -> Vec<u8> {
+pub fn batch(records: u64) -> Vec<u8> {
     let value = r#"{"order":1234567,"state":"Shipped","cents":4999},"#.repeat(RECORD_BYTES);
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
     Batch::with(|batch| {
@@ -63,7 +63,7 @@ pub fn connect(port: u16) -> Result<TcpStream, String> {
     configured.map(|()| stream).map_err(|error| error.to_string())
 }
 
-fn send(stream: &mut TcpStream, request: &[u8]) -> Result<(), String> {
+pub fn send(stream: &mut TcpStream, request: &[u8]) -> Result<(), String> {
     wire::send(stream, 0, 8, request)?;
     match wire::produced(&wire::receive(stream)?)? {
         (0, _) => Ok(()),

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `tls`, `acls`, `neighbours`, `cores`, `threads`, `queues`, `scale`, `search`, `streams`, `sustained` and `tiered`
+//! `tls`, `acls`, `neighbours`, `cores`, `threads`, `queues`, `scale`, `search`, `streams`, `sustained`, `mirror` and `tiered`
 //! each measure one subject in more detail.
 
 mod acls;
@@ -11,6 +11,7 @@ mod cores;
 mod failover;
 mod figures;
 mod gray;
+mod mirror;
 mod neighbours;
 mod produce;
 mod queues;
@@ -87,6 +88,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["queues", rest @ ..] => queues::run(root, rest),
         ["streams", rest @ ..] => streams::run(root, rest),
         ["scale", rest @ ..] => scale::run(root, rest),
+        ["mirror", rest @ ..] => mirror::run(root, rest),
         ["tiered", rest @ ..] => tiered::run(root, rest),
         ["sustained", rest @ ..] => sustained::run(root, rest),
         [what @ ("groups" | "transactions"), rest @ ..] => coordinators::run(root, what, rest),
