@@ -98,6 +98,8 @@ usage: cargo xtask <command>
                           measures idle cost, starts, a killed node and a rolling restart at that scale
   bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]
                           measures a producer's latency while ten people search 10 GB on the web page
+  bench mirror [--rate MB] [--backlog MB] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]
+                          measures a mirror beside MirrorMaker 2, and the pause of a switchover
   bench tiered [--megabytes N] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]
                           measures copying to a file store, reading from it, and a producer's latency meanwhile
   bench sustained [--minutes N] [--flush] [--only kafka|zwirn] [--write]

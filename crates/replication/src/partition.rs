@@ -436,6 +436,9 @@ impl Partition {
 
     /// Returns whether the log start has moved.
     pub fn follow_log_start(&mut self, now: Now) -> Result<bool, StorageError> {
+        if self.access == Access::Mirror {
+            self.log.end_deleted_transactions();
+        }
         let mut start = self.leader_log_start;
         if self.log.guards_remote_head() {
             start.offset = start.offset.min(start.requested);

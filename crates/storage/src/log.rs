@@ -296,6 +296,16 @@ impl Log {
         first.map_or(high_watermark, |first| first.min(high_watermark))
     }
 
+    /// Ends the open transactions whose records are all deleted. A mirror's source may have forgotten them, and then sends no marker.
+    pub fn end_deleted_transactions(&mut self) {
+        let begun = self.producers.open_transactions().take_while(|(first, ..)| *first < self.log_start);
+        let deleted =
+            begun.filter(|(.., open)| open.batches.back().is_some_and(|last| last.last_offset < self.log_start));
+        for id in Vec::from_iter(deleted.map(|(_, id, _)| id)) {
+            self.producers.end_without_marker(id, |_| true);
+        }
+    }
+
     pub fn on_high_watermark(&mut self, high_watermark: Offset) {
         self.producers.on_high_watermark(high_watermark, self.next_offset);
     }

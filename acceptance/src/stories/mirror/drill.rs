@@ -52,8 +52,6 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         commands.join().expect("the commands do not panic")
     })?;
     clients.run(&["work"])?;
-    // The restarted cluster accepts the offsets once the session of the group's old member has expired.
-    wait_for_offsets(&mut clients, &a)?;
 
     run_block(&switchover, &a, &b)?;
     let result = clients.connect(&a)?.run(&["kill", "start", "stop", "check"])?;

@@ -47,7 +47,10 @@ fn hide_denied(mirror: &mut MirrorReport, rights: &Rights<'_>) {
     if mirror.topic_problems.extract_if(.., |name, _| is_denied(ResourceType::Topic, name)).count() > 0 {
         mirror.problems.push("a topic that this user may not describe cannot be created or updated".to_owned());
     }
-    mirror.active_groups.retain(|group| !is_denied(ResourceType::Group, group));
+    mirror.active_groups.values_mut().for_each(|topics| topics.retain(|name| !is_denied(ResourceType::Topic, name)));
+    let hidden = mirror.active_groups.extract_if(.., |group, _| is_denied(ResourceType::Group, group));
+    let topics = Vec::from_iter(hidden.flat_map(|(_, topics)| topics));
+    mirror.active_groups.extend((!topics.is_empty()).then(|| ("(hidden)".to_owned(), topics)));
 }
 
 pub(super) fn command(

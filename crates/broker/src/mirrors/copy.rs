@@ -67,6 +67,12 @@ pub(super) struct PartitionCopy {
     source_end: Offset,
 }
 
+/// Whether the cleaner may have dropped earlier records because of the records or markers from this offset on.
+fn has_cleaned_for(log: &Log, offset: Offset) -> bool {
+    let has_markers = log.producers().entries().values().any(|producer| producer.coordinator_epoch >= 0);
+    offset < log.end_offset() && log.cleaned_upto() > Some(if has_markers { log.log_start_offset() } else { offset })
+}
+
 impl PartitionCopy {
     pub fn new(partition: &Partition, now: Now) -> Self {
         let idle_ms = partition.log().modified_ms().map_or(0, |ms| now.wall_ms.saturating_sub(ms).max(0));
@@ -259,6 +265,9 @@ impl PartitionCopy {
             Halt::Refused(code) => Fault::of_code(code),
             Halt::Unreachable => UNREACHABLE,
             Halt::Diverged(_) if reuses_epoch => Fault::Shorter,
+            Halt::Diverged(offset) if replicas.get(self.key).is_some_and(|p| has_cleaned_for(p.log(), offset)) => {
+                Fault::DivergedAndCleaned(offset)
+            }
             Halt::Diverged(offset) => Fault::Diverged(offset),
             Halt::OtherRecords => Fault::OtherRecords,
             Halt::MissedTombstones => Fault::MissedTombstones,
@@ -331,7 +340,7 @@ impl PartitionCopy {
                 let why = fault.explain(world.image.mirrors.owner_of(self.key).unwrap_or_default(), topic);
                 tracing::warn!(topic, partition = number, why, "the mirror has stopped copying the partition");
             }
-            self.is_suspect |= matches!(fault, Fault::Diverged(_) | Fault::Shorter | Fault::OtherRecords);
+            self.is_suspect |= fault.is_contradiction();
             self.retry(fault, now);
         }
     }
@@ -343,7 +352,7 @@ impl PartitionCopy {
             world.image.topics[&self.key.topic_id].name.ends_with("-repartition") && log.config().retention_ms < 0;
         match (fault, self.pending_cut(log, world)) {
             // The quarantine gets whole transactions, so that a replay can deliver those that the failover has aborted.
-            (Fault::Diverged(_) | Fault::Shorter | Fault::OtherRecords | Fault::Overtaken(_), Some(cut)) => {
+            (_, Some(cut)) if fault.is_contradiction() || matches!(fault, Fault::Overtaken(_)) => {
                 Some(Truncation::To(cut.stable_offset(), Reason::LostByLeader))
             }
             // At the log end, only an epoch without records is dropped.

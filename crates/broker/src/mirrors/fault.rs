@@ -12,6 +12,8 @@ pub(super) enum Fault {
     TopicReplaced,
     /// The source lacks the copy's records from this offset on.
     Diverged(Offset),
+    /// The same, but a truncation would not bring back the values that the copy's cleaner has dropped.
+    DivergedAndCleaned(Offset),
     Shorter,
     OtherRecords,
     /// The source's log starts at this offset, beyond the copy's end.
@@ -42,6 +44,11 @@ impl Fault {
         matches!(self, Fault::Transient(_))
     }
 
+    /// Whether the copy has records that the source lacks.
+    pub fn is_contradiction(&self) -> bool {
+        matches!(self, Fault::Diverged(_) | Fault::DivergedAndCleaned(_) | Fault::Shorter | Fault::OtherRecords)
+    }
+
     pub fn is_recoverable(&self) -> bool {
         matches!(self, Fault::Diverged(_) | Fault::Overtaken(_) | Fault::MissedTombstones)
     }
@@ -65,6 +72,9 @@ impl Fault {
             }
             Fault::Diverged(offset) => format!(
                 "the source has lost the copy's records from offset {offset} on; {recover} moves them to the quarantine once all replicas are in sync"
+            ),
+            Fault::DivergedAndCleaned(offset) => format!(
+                "the source has lost the copy's records from offset {offset} on, and they may have replaced older values here; {keep_or_delete} to copy it again"
             ),
             Fault::Shorter => format!(
                 "the source does not know the copy's last offset or leader epoch, as after a restore; {keep_or_delete} to copy it again"

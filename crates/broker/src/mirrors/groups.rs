@@ -34,7 +34,8 @@ enum Phase {
     Reading(Vec<Group>),
     /// All brokers report how far their copies have come.
     Bounding(Vec<Difference>),
-    Writing(Vec<Group>),
+    /// Each group has the topics in which it is behind the source.
+    Writing(Vec<(Group, Vec<String>)>),
 }
 
 pub(super) struct GroupSync {
@@ -88,11 +89,13 @@ impl GroupSync {
             Phase::Reading(groups) => self.compare(groups, &responses, cx),
             Phase::Bounding(differences) => self.write(differences, &responses, cx),
             Phase::Writing(groups) => {
-                for (group, slot) in groups.into_iter().zip(&responses) {
+                for ((group, behind), slot) in groups.into_iter().zip(&responses) {
                     let result = group
                         .write_result(slot)
                         .map_err(|why| format!("this cluster refuses those of a group ({why})"));
-                    findings.active_groups.extend((self.note(result) == Some(false)).then_some(group.id));
+                    findings
+                        .active_groups
+                        .extend((self.note(result) == Some(false) && !behind.is_empty()).then_some((group.id, behind)));
                 }
             }
         }
@@ -177,8 +180,13 @@ impl GroupSync {
                 is_bounded == Some(true) && !has_offset(&local, topic, partition, offset)
             });
             if !source.is_empty() {
+                let at = |topic: &str, partition| Some(local.get(topic)?.get(partition)?.offset);
+                let behind = source
+                    .iter()
+                    .filter(|(topic, all)| all.iter().any(|(p, of)| at(topic, p).unwrap_or(0) < of.offset));
+                let behind = behind.map(|(topic, _)| topic.clone()).collect();
                 self.responses.push(cx.ask(Target::Broker(cx.world.config.node_id), group.write_request(source)));
-                groups.push(group);
+                groups.push((group, behind));
             }
         }
         self.phase = Phase::Writing(groups);

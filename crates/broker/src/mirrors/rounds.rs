@@ -25,7 +25,7 @@ pub(super) type Progress = Poll<Result<(), String>>;
 pub(super) struct Findings {
     problems: Vec<String>,
     pub topic_problems: BTreeMap<String, String>,
-    pub active_groups: Vec<String>,
+    pub active_groups: BTreeMap<String, Vec<String>>,
 }
 
 struct Round {

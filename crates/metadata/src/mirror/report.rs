@@ -136,8 +136,8 @@ pub struct MirrorReport {
     pub topic_problems: BTreeMap<String, String>,
     /// The time since the start of the last round that copied all that it could: the topics, settings, ACLs and groups' offsets.
     pub sync_age_ms: Option<i64>,
-    /// The last round has left the offsets of these groups alone, because they have members in this cluster.
-    pub active_groups: Vec<String>,
+    /// These groups are behind the source's offsets in these topics, and have members in this cluster.
+    pub active_groups: BTreeMap<String, Vec<String>>,
     pub topics: BTreeMap<String, TopicReport>,
     /// The number of further topics, which the user may not describe.
     pub hidden_topics: i32,
@@ -168,11 +168,10 @@ impl MirrorReport {
     fn absorb(&mut self, other: MirrorReport) {
         self.sync_age_ms = self.sync_age_ms.zip(other.sync_age_ms).map(|(ours, theirs)| ours.max(theirs));
         self.topic_problems.extend(other.topic_problems);
-        for (ours, theirs) in [(&mut self.problems, other.problems), (&mut self.active_groups, other.active_groups)] {
-            ours.extend(theirs);
-            ours.sort();
-            ours.dedup();
-        }
+        self.active_groups.extend(other.active_groups);
+        self.problems.extend(other.problems);
+        self.problems.sort();
+        self.problems.dedup();
         for (name, theirs) in other.topics {
             let identity = |topic: &TopicReport| (topic.id, topic.state, topic.is_fenced);
             let Some(ours) = self.topics.get_mut(&name).filter(|ours| identity(ours) == identity(&theirs)) else {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
-use metadata::mirror::{Action, MirrorReport, MirrorSettings, TopicReport};
+use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport};
+use protocol::Offset;
 
 use super::failover::{cuts, require_stopped};
-use super::groups::GroupOffsets;
+use super::groups::{GroupOffsets, Offsets};
 use super::output::{grouped, listed, warn};
 use super::reverse::{Reversal, await_mirroring};
 use super::wait::Interrupt;
@@ -43,6 +44,7 @@ pub fn run(
     if forward.topics.is_empty() {
         return Err("no selected topic has failed over to the cluster at --from".to_owned());
     }
+    forward.topics.values_mut().for_each(cut_added_partitions);
     let local = old.topics()?;
     let is_reversed = |name: &str, id| existing.topics.get(name).is_some_and(|own| is_copy(own) && own.source_id == id);
     let mut pending = forward.clone();
@@ -55,8 +57,8 @@ pub fn run(
     }
     let reversal = Reversal { given, existing, is_whole: scope.is_whole() && !forward.is_running };
     reversal.check(old, &forward)?;
-    stop_writes(old, &pending, &reversal.existing, timeout, terminal)?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
+    stop_writes(old, &pending, &limits, &reversal.existing, timeout, terminal)?;
     GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
     let result = reversal.apply(old, &forward).and_then(|()| await_mirroring(old, &forward, timeout));
     result.map_err(|why| format!("{why}. The topics are read-only here; run the command again to finish"))?;
@@ -80,6 +82,15 @@ pub fn run(
     print_replays(old, &forward, &replay_options(parsed, &reversal.given[BOOTSTRAP_SERVERS]), terminal)
 }
 
+/// A partition that was added after the failover shares no record with the old source. Its leader epochs begin at the topic's highest.
+fn cut_added_partitions(topic: &mut TopicReport) {
+    let Some(last) = topic.cuts.values().next_back().filter(|cut| cut.is_complete) else { return };
+    let cut = Cut { offset: Offset::ZERO, source_end: Offset::NONE, aborted_count: 0, aborted: Vec::new(), ..*last };
+    for (number, _) in topic.partitions.iter().filter(|(_, p)| p.state == PartitionState::Stopped) {
+        topic.cuts.entry(*number).or_insert_with(|| cut.clone());
+    }
+}
+
 /// `own` is the topic in the old source's mirror of the same name.
 pub fn check_topic(name: &str, promoted: &TopicReport, local: &Topic, own: Option<&TopicReport>) -> Result<(), String> {
     let promotion = |topic: &TopicReport| topic.cuts.values().map(|cut| cut.promotion_epoch).max();
@@ -89,7 +100,7 @@ pub fn check_topic(name: &str, promoted: &TopicReport, local: &Topic, own: Optio
     } else if own.and_then(promotion) > promotion(promoted) {
         Err("this cluster has taken over last, so the failback must run against the other one".to_owned())
     } else if let Some(number) = local.partitions.keys().find(|number| !promoted.cuts.contains_key(number)) {
-        Err(format!("the other cluster has never copied partition {number}"))
+        Err(format!("the other cluster has no partition {number}; add it there first"))
     } else {
         Ok(())
     }
@@ -99,17 +110,20 @@ pub fn check_topic(name: &str, promoted: &TopicReport, local: &Topic, own: Optio
 fn stop_writes(
     old: &mut Cluster,
     pending: &MirrorReport,
+    limits: &Offsets,
     before: &MirrorReport,
     timeout: Duration,
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
     let open = pending.topics.iter().filter(|(name, _)| !before.topics.get(*name).is_some_and(|own| own.is_fenced));
     let ids = Vec::from_iter(open.map(|(_, topic)| topic.source_id));
+    let groups = GroupOffsets::read(&mut old.client, terminal);
     let interrupt = Interrupt::on_signals();
     let wait = |old: &mut Cluster, timeout| {
         interrupt.poll(timeout, || {
             let report = old.report()?;
-            pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))
+            pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))?;
+            groups.require_lowerable(&mut old.client, limits)
         })
     };
     old.send(Action::Fence(ids.clone()))?;

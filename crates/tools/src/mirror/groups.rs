@@ -48,6 +48,27 @@ impl GroupOffsets {
         active.map(|(group, _)| group.group_id.as_str()).collect()
     }
 
+    /// Fails while a group with an offset above `limits` has members, because it cannot be lowered then. A restarted cluster keeps
+    /// dead members for their session timeout.
+    pub fn require_lowerable(&self, client: &mut Client, limits: &Offsets) -> Result<(), String> {
+        let is_above =
+            |offsets: &Offsets| offsets.iter().any(|(key, offset)| limits.get(key).is_some_and(|limit| limit < offset));
+        let mut ids =
+            Vec::from_iter(self.0.iter().filter(|(_, offsets)| is_above(offsets)).map(|(group, _)| &group.group_id));
+        if !ids.is_empty() {
+            let current =
+                client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+            ids.retain(|id| current.iter().any(|group| group.group_id == **id && has_members(group)));
+        }
+        match ids.is_empty() {
+            true => Ok(()),
+            false => Err(format!(
+                "these groups have read beyond the cut, and their members must stop or time out: {}",
+                listed(ids)
+            )),
+        }
+    }
+
     /// Lowers the offsets that lie above `limits`.
     pub fn lower(self, client: &mut Client, limits: &Offsets, terminal: &mut Terminal<'_>) {
         let (mut lowered, mut failures) = (Vec::new(), Vec::new());

@@ -88,7 +88,7 @@ pub fn show(cluster: &mut Cluster, parsed: &Parsed, scope: &Scope, terminal: &mu
     for (name, mirror) in &mirrors {
         print_problems(name, mirror, terminal);
         if !is_list && shows_all && !mirror.active_groups.is_empty() {
-            let groups = listed(&mirror.active_groups);
+            let groups = listed(mirror.active_groups.keys());
             terminal.row(format_args!(
                 "Mirror {name}: these groups have members here, so they keep their offsets: {groups}."
             ));

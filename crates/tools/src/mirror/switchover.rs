@@ -99,13 +99,6 @@ impl Switchover<'_> {
                 self.drain(&interrupt)
             });
             let drained = drained.map_err(|why| self.undo(&why))?;
-            if !drained.active_groups.is_empty() {
-                let groups = listed(&drained.active_groups);
-                warn(
-                    terminal,
-                    format_args!("these groups have members here, so they keep their own offsets: {groups}"),
-                );
-            }
             mirror.topics.extend(drained.topics);
         }
         let unfinished = |why| format!("{why}. The switchover is not complete; run the command again");
@@ -184,7 +177,18 @@ impl Switchover<'_> {
                 ),
             );
         }
-        self.destination.await_round(self.time_left(), interrupt)?;
+        let mut is_first = true;
+        interrupt.poll(self.time_left(), || {
+            let result = require_offsets(
+                &self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?,
+                self.scope,
+            );
+            if let Some(why) = result.as_ref().err().filter(|_| std::mem::take(&mut is_first)) {
+                terminal.row(format_args!("The switchover waits, because {why}."));
+                let _ = terminal.out.flush();
+            }
+            result
+        })?;
         interrupt.poll(self.time_left(), || {
             match self.copies()?.partitions().find(|(.., p)| p.lag_ms.is_none_or(|ms| ms > LAG_MS_MAX)) {
                 Some((name, number, p)) => Err(format!("the lag of {name}-{number} is still {}", or_unknown(p.lag()))),
@@ -229,7 +233,7 @@ impl Switchover<'_> {
             if !self.can_fence {
                 std::thread::sleep(QUIET_TIME);
             }
-            self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?;
+            require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
             if later == ends { require_healthy(mirror) } else { Err("producers still write to the source".to_owned()) }
         });
@@ -328,6 +332,19 @@ impl Switchover<'_> {
         self.source.send(Action::Unfence(Some(open.iter().map(|(_, topic)| topic.id).collect())))?;
         terminal.row(format_args!("The source accepts writes to {} again.", counted(open.len(), "topic")));
         self.source.await_metadata()
+    }
+}
+
+/// A group that kept its older offsets here would read records again.
+fn require_offsets(mirror: &MirrorReport, scope: &Scope) -> Result<(), String> {
+    let blocked = mirror.active_groups.iter().filter(|(_, topics)| topics.iter().any(|name| scope.contains(name)));
+    let groups = Vec::from_iter(blocked.map(|(group, _)| group));
+    match groups.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "these groups have members here, so they cannot get the source's later offsets: {}. Stop them, or list them in groups.exclude",
+            listed(groups)
+        )),
     }
 }
 
