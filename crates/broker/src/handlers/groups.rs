@@ -237,7 +237,7 @@ pub(crate) fn offset_commit(
     gateway: &mut Gateway,
     holds: &mut RequestHolds,
 ) -> Handled {
-    let request: OffsetCommitRequest<'_> = call.decode(body)?;
+    let mut request: OffsetCommitRequest<'_> = call.decode(body)?;
     if !may_be_member(call, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
     }
@@ -289,6 +289,7 @@ pub(crate) fn offset_commit(
         Ok(found) => found,
         Err(code) => return Ok(call.refuse(&request, code)),
     };
+    super::mirrors::lower_to_cuts(call, &mut request, &topics);
     shard.commit_offsets(&request, call.version(), &topics, token, call.world.now);
     if request.generation_id_or_member_epoch < 0
         && gateway.may_be_reset(call.cx, &request.group_id)

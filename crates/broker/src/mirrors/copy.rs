@@ -74,8 +74,13 @@ fn has_cleaned_for(log: &Log, offset: Offset) -> bool {
 }
 
 impl PartitionCopy {
-    pub fn new(partition: &Partition, now: Now) -> Self {
-        let idle_ms = partition.log().modified_ms().map_or(0, |ms| now.wall_ms.saturating_sub(ms).max(0));
+    pub fn new(partition: &Partition, world: &World<'_>) -> Self {
+        let (log, now) = (partition.log(), world.now);
+        // An old source has missed everything since the failover, whatever it has appended itself.
+        let cut =
+            world.image.mirrors.cuts.get(&partition.key).filter(|cut| log.latest_epoch() < Some(cut.promotion_epoch));
+        let complete_ms = cut.map(|cut| cut.time_ms).or(log.modified_ms());
+        let idle_ms = complete_ms.map_or(0, |ms| now.wall_ms.saturating_sub(ms).max(0));
         PartitionCopy {
             key: partition.key,
             phase: Phase::Routing(now.mono_ms + 1),
@@ -337,7 +342,7 @@ impl PartitionCopy {
             if !fault.is_transient()
                 && self.fault.as_ref().map(std::mem::discriminant) != Some(std::mem::discriminant(&fault))
             {
-                let why = fault.explain(world.image.mirrors.owner_of(self.key).unwrap_or_default(), topic);
+                let why = fault.explain(self.key, world.image);
                 tracing::warn!(topic, partition = number, why, "the mirror has stopped copying the partition");
             }
             self.is_suspect |= fault.is_contradiction();

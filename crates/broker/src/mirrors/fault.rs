@@ -1,7 +1,8 @@
 //! The reasons for which a partition is not being copied, each with its remedy.
 
-use protocol::Offset;
+use metadata::MetadataImage;
 use protocol::error::ErrorCode;
+use protocol::{Offset, PartitionKey};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -53,10 +54,18 @@ impl Fault {
         matches!(self, Fault::Diverged(_) | Fault::Overtaken(_) | Fault::MissedTombstones)
     }
 
-    pub fn explain(&self, mirror: &str, topic: &str) -> String {
+    pub fn explain(&self, key: PartitionKey, image: &MetadataImage) -> String {
+        let mirror = image.mirrors.owner_of(key).unwrap_or_default();
+        let topic = image.topics.get(&key.topic_id).map_or("", |topic| &topic.name);
+        // A topic's deletion takes its quarantine along.
+        let delete = if image.mirrors.cuts.contains_key(&key) {
+            "replay its quarantine and then delete it here"
+        } else {
+            "delete it here"
+        };
         let recover = format!("`zwirn mirror recover {mirror}`");
         let keep_or_delete = format!(
-            "keep the copy with `zwirn mirror failover {mirror} --topics '{}'`, or delete it here",
+            "keep the copy with `zwirn mirror failover {mirror} --topics '{}'`, or {delete}",
             topic.replace('.', r"\.")
         );
         match self {
@@ -86,7 +95,7 @@ impl Fault {
                 "the source has deleted the records between the copy's end and offset {start}; {recover} empties the copy and continues there"
             ),
             Fault::MissedTombstones => format!(
-                "the copy was behind for longer than delete.retention.ms, so it may keep deleted keys or open transactions; delete it here to copy it again, or accept that with {recover}"
+                "the copy was behind for longer than delete.retention.ms, so it may keep deleted keys or open transactions; {delete} to copy it again, or accept that with {recover}"
             ),
             Fault::BadBatch(why) => {
                 format!("the source sends a damaged batch ({why}); repair its leader's log, or elect another leader")

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use coordinator::OFFSETS_TOPIC;
-use metadata::mirror::{MirrorReport, PartitionState, Query, Report, TopicState, Wire};
-use protocol::messages::{DescribeClusterResponse, ListGroupsRequest, ListGroupsResponse};
+use metadata::mirror::{MirrorReport, PartitionState, Query, Report, TopicState};
+use protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 use protocol::wire::Uuid;
 
 use super::Outcome;
@@ -170,8 +170,7 @@ impl GroupSync {
 
     fn write(&mut self, differences: Vec<Difference>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
         let report =
-            |slot: &ResponseSlot| Report::from_tags(&slot.decode::<DescribeClusterResponse<'_>>().ok()?.unknown_tags);
-        let report = Report::merge(responses.iter().map(report)).and_then(|mut all| all.mirrors.remove(cx.mirror));
+            Report::merge(responses.iter().map(ResponseSlot::report)).and_then(|mut all| all.mirrors.remove(cx.mirror));
         let (report, mut groups) = (report.unwrap_or_default(), Vec::new());
         for Difference { group, mut source, local } in differences {
             retain(&mut source, |topic, partition, offset| {

@@ -156,12 +156,12 @@ impl Mirrors {
         self.wake();
     }
 
-    pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<Outcome> {
+    pub fn drive(&mut self, cluster_id: &str, replicas: &mut Replicas, world: &World<'_>) -> Vec<Outcome> {
         let (mut due_ms, is_published) = (i64::MAX, replicas.is_published());
         for (name, Mirror { settings, source, partitions, rounds, .. }) in
             self.by_name.iter_mut().filter(|_| is_published)
         {
-            let cx = &mut Context { mirror: name, settings, world, outcomes: &mut self.outcomes };
+            let cx = &mut Context { cluster_id, mirror: name, settings, world, outcomes: &mut self.outcomes };
             if source.take_answer(cx) {
                 partitions.wake_all(world.now);
                 source.is_doubted = partitions.has_faults();

@@ -128,7 +128,7 @@ impl LedPartitions {
         let mut task = match (partition.access(), old) {
             (Access::Writable | Access::Fenced, _) => return None,
             (Access::Mirror, Some(task @ Task::Copy(_))) | (Access::Promoting, Some(task @ Task::Promotion(_))) => task,
-            (Access::Mirror, _) => Task::Copy(Box::new(PartitionCopy::new(partition, now))),
+            (Access::Mirror, _) => Task::Copy(Box::new(PartitionCopy::new(partition, cx.world))),
             (Access::Promoting, Some(Task::Copy(copy))) => Task::Promotion(Promotion::new(copy.source_end())),
             (Access::Promoting, None) => Task::Promotion(Promotion::new(Offset::NONE)),
         };

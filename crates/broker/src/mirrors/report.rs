@@ -28,7 +28,11 @@ impl Mirrors {
             let settings = values.iter().map(|(key, value)| (key.clone(), (!is_secret(key)).then(|| value.clone())));
             reports.insert(name.clone(), MirrorReport { settings: settings.collect(), ..self.summary(name, world) });
         }
-        let topics = stored.topics.iter().map(|(id, topic)| (id, &topic.mirror)).chain(&stored.fences);
+        let topics = stored
+            .topics
+            .iter()
+            .map(|(id, topic)| (id, &topic.mirror))
+            .chain(stored.fences.iter().map(|(id, fence)| (id, &fence.mirror)));
         for (id, name) in topics.filter(|(_, name)| is_selected(name)) {
             let topic = &world.image.topics[id];
             let entry = reports.entry(name.clone()).or_default().topics.entry(topic.name.clone());
@@ -61,7 +65,10 @@ impl Mirrors {
         let names = stored.settings.keys().filter(|_| replicas.is_published());
         let mut reports = BTreeMap::from_iter(names.map(|name| (name.clone(), self.summary(name, world))));
         let copies = stored.topics.iter().filter(|(id, _)| !stored.fences.contains_key(id));
-        for (id, name) in copies.map(|(id, copy)| (id, &copy.mirror)).chain(&stored.fences) {
+        for (id, name) in copies
+            .map(|(id, copy)| (id, &copy.mirror))
+            .chain(stored.fences.iter().map(|(id, fence)| (id, &fence.mirror)))
+        {
             let (topic, mut report) = (&world.image.topics[id], TopicReport::default());
             for (number, _) in topic.partitions.iter().filter(|(_, p)| p.leader == world.config.node_id) {
                 let partition = report.partitions.entry(*number).or_default();
@@ -118,6 +125,7 @@ impl Mirrors {
     fn topic_report(&self, name: &str, topic: &Topic, replicas: &Replicas, world: &World<'_>) -> TopicReport {
         let stored = &world.image.mirrors;
         let copy = stored.topics.get(&topic.id).filter(|copy| copy.mirror == name);
+        let fence = stored.fences.get(&topic.id).filter(|fence| fence.mirror == name);
         let state = copy.map(|copy| copy.state);
         let partitions = topic.partitions.iter().map(|(number, p)| {
             let mut report = PartitionReport { leader: p.leader, leader_epoch: p.leader_epoch, ..Default::default() };
@@ -130,7 +138,8 @@ impl Mirrors {
             id: topic.id,
             source_id: copy.map(|copy| copy.source_id).unwrap_or_default(),
             state,
-            is_fenced: stored.fences.get(&topic.id).is_some_and(|owner| owner == name),
+            is_fenced: fence.is_some(),
+            fence_destination: fence.map(|fence| fence.destination.clone()).unwrap_or_default(),
             partitions: partitions.collect(),
             cuts: cuts.map(|(key, cut)| (key.partition, cut.clone())).collect(),
         }
@@ -150,13 +159,12 @@ fn fill(
     let (log, high_watermark) = (partition.log(), partition.high_watermark());
     (report.log_start, report.log_end) = (log.log_start_offset(), log.end_offset());
     (report.high_watermark, report.last_stable_offset) = (high_watermark, partition.last_stable_offset());
+    report.deleted_end = log.user_deleted_end();
     report.last_epoch = log.epochs().epoch_at(high_watermark - 1).unwrap_or(LeaderEpoch::NONE);
     let is_paused =
         world.image.mirrors.topics.get(&key.topic_id).is_some_and(|topic| topic.state == TopicState::Paused);
     let fault = mirror.and_then(|mirror| mirror.partitions.fault(key));
-    let explain = |fault: &super::fault::Fault| {
-        fault.explain(world.image.mirrors.owner_of(key).unwrap_or_default(), &partition.topic)
-    };
+    let explain = |fault: &super::fault::Fault| fault.explain(key, world.image);
     (report.state, report.problem) = match (partition.access(), answer.zip(partition.source())) {
         (Access::Writable, _) => (PartitionState::Stopped, None),
         (Access::Fenced, _) => (PartitionState::Fenced, None),

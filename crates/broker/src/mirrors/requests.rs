@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use metadata::mirror::{Action, Command, CommandResult, MirrorSettings, Wire};
+use metadata::mirror::{Action, Command, CommandResult, MirrorSettings, Report, Wire};
 use protocol::NodeId;
 use protocol::codec::{Decode, decode_all};
 use protocol::error::ErrorCode;
-use protocol::messages::CreateTopicsResponse;
+use protocol::messages::{CreateTopicsResponse, DescribeClusterResponse};
 
 use super::Outcome;
 use crate::links::{Outgoing, Peer};
@@ -40,6 +40,10 @@ impl ResponseSlot {
         decode_all(body, *version).map_err(|error| format!("a response cannot be read: {error}"))
     }
 
+    pub fn report(&self) -> Option<Report> {
+        Report::from_tags(&self.decode::<DescribeClusterResponse<'_>>().ok()?.unknown_tags)
+    }
+
     pub fn command_result(&self) -> Result<CommandResult, String> {
         let response = self.decode::<CreateTopicsResponse<'_>>().unwrap_or_default();
         let mut result = CommandResult::from_tags(&response.unknown_tags).ok_or("the controller has not answered")?;
@@ -54,6 +58,7 @@ pub(super) fn check_code(code: i16) -> Result<(), String> {
 
 /// What each part of one mirror gets with a call.
 pub(super) struct Context<'a> {
+    pub cluster_id: &'a str,
     pub mirror: &'a str,
     pub settings: &'a MirrorSettings,
     pub world: &'a World<'a>,

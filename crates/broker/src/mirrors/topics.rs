@@ -5,8 +5,8 @@ use std::task::Poll;
 
 use metadata::ConfigResource;
 use metadata::config::ConfigSource;
-use metadata::mirror::settings::EFFECTIVE_SETTINGS;
-use metadata::mirror::{Action, SourceTopic, TopicState};
+use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID};
+use metadata::mirror::{Action, Query, Report, SourceTopic, TopicState};
 use protocol::LeaderEpoch;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -26,6 +26,8 @@ enum Phase {
     Describing,
     /// DescribeConfigs has no topic ids, and the retention of a new topic with the same name must not reach the old one's copy.
     Confirming,
+    /// A source that copies a topic from this cluster would bring it back after its deletion here.
+    CheckingLoops,
     Applying,
 }
 
@@ -101,6 +103,7 @@ impl TopicSync {
                 let current = selected_topics(&slot, cx)?;
                 self.batch.retain(|topic| current.get(&topic.name).is_some_and(|now| now.source_id == topic.source_id));
             }
+            Phase::CheckingLoops => self.drop_loops(slot.report().unwrap_or_default(), findings, cx),
             Phase::Applying => {
                 let result = slot.command_result()?;
                 findings.topic_problems.extend(result.refused);
@@ -113,6 +116,9 @@ impl TopicSync {
             Phase::Describing => {
                 let names = self.batch.iter().map(|topic| topic.name.clone()).collect();
                 (Phase::Confirming, cx.ask(self.source.clone(), metadata_request(Some(names))))
+            }
+            Phase::Confirming if self.batch.iter().any(|topic| cx.world.image.topic(&topic.name).is_none()) => {
+                (Phase::CheckingLoops, cx.ask(self.source.clone(), Outgoing::new(Query::default().to_request())))
             }
             _ => (Phase::Applying, cx.command(Action::SyncTopics(self.batch.clone()))),
         };
@@ -131,9 +137,15 @@ impl TopicSync {
             let has_turn = self.turn.is_none_or(|turn| turn % turns == at % turns);
             let copy = |id| image.mirrors.topics.get(id).filter(|copy| copy.mirror == cx.mirror);
             match image.topic_ids.get(&name).map(copy) {
+                // The topic is about to become a copy.
+                Some(None)
+                    if image
+                        .mirrors
+                        .fences
+                        .get(&image.topic_ids[&name])
+                        .is_some_and(|fence| fence.mirror == cx.mirror) => {}
                 Some(None) => {
-                    let why =
-                        "this cluster has another topic of that name; delete it here, or add it to topics.exclude";
+                    let why = "this cluster has another topic of that name; add it to topics.exclude, or delete it here if nobody needs its records";
                     findings.topic_problems.insert(name, why.to_owned());
                 }
                 Some(Some(copy)) if copy.state != TopicState::Mirroring || !copy.is_copy_of(topic.source_id) => {}
@@ -141,6 +153,22 @@ impl TopicSync {
                     self.queue.push(topic)
                 }
                 _ => {}
+            }
+        }
+    }
+
+    /// The report of Apache Kafka is empty.
+    fn drop_loops(&mut self, source: Report, findings: &mut Findings, cx: &Context<'_>) {
+        for (name, mirror) in source.mirrors.iter().filter(|(_, m)| m.setting(SOURCE_CLUSTER_ID) == Some(cx.cluster_id))
+        {
+            let state = |topic: &SourceTopic| mirror.topics.get(&topic.name)?.state;
+            for topic in
+                self.batch.extract_if(.., |topic| state(topic).is_some_and(|state| state != TopicState::Stopped))
+            {
+                let why = format!(
+                    "the source's mirror {name:.100} copies it from this cluster, which would be a loop; add it to topics.exclude"
+                );
+                findings.topic_problems.insert(topic.name, why);
             }
         }
     }

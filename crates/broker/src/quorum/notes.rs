@@ -41,7 +41,7 @@ pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Opti
             let old = match kind {
                 "config" => rest.split_once('.').and_then(|(name, key)| image.mirrors.settings.get(name)?.get(key))?,
                 "topic" => &image.mirrors.topics.get(&Uuid::parse(rest)?)?.mirror,
-                "fence" => image.mirrors.fences.get(&Uuid::parse(rest)?)?,
+                "fence" => &image.mirrors.fences.get(&Uuid::parse(rest)?)?.mirror,
                 _ => return None,
             };
             Some(Previous::Value(old.clone()))
@@ -177,7 +177,7 @@ fn mirror_topic_change(kind: &str, id: Uuid, old: Option<String>, image: &Metada
             };
             (copy.mirror.clone(), change)
         }
-        ("fence", _, Some(mirror)) => (mirror.clone(), "fenced"),
+        ("fence", _, Some(fence)) => (fence.mirror.clone(), "fenced"),
         // A reversal also removes the fence, but its topic stays read-only.
         ("fence", _, None) if image.mirrors.owner_of_topic(id).is_none() => (old?, "unfenced"),
         _ => return None,

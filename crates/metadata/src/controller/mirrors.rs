@@ -44,7 +44,7 @@ impl MirrorChange<'_> {
         check_name(mirror)?;
         self.controller.refuse_during_restore().map_err(|error| error.message.unwrap_or_default())?;
         match (action, self.image().mirrors.settings.get(mirror).cloned()) {
-            (Action::Fence(topics), _) => self.fence(&topics)?,
+            (Action::Fence(topics), _) => self.fence(topics)?,
             (Action::Unfence(topics), _) => self.unfence(topics),
             (Action::Create(settings), None) => self.configure(&BTreeMap::new(), &settings, cluster_id)?,
             (Action::Create(settings), Some(stored)) if settings == stored => {}
@@ -168,7 +168,9 @@ impl MirrorChange<'_> {
             let cut = Cut {
                 offset: Offset::NONE,
                 promotion_epoch,
+                time_ms: now.wall_ms,
                 source_end: Offset::NONE,
+                deleted_end: Offset::NONE,
                 is_complete: false,
                 aborted_count: 0,
                 aborted: Vec::new(),
@@ -198,10 +200,13 @@ impl MirrorChange<'_> {
     }
 
     /// It fences no topic unless it can fence all.
-    fn fence(&mut self, ids: &[Uuid]) -> Result<(), String> {
+    fn fence(&mut self, destinations: BTreeMap<Uuid, String>) -> Result<(), String> {
         self.check_nodes()?;
-        let new = Vec::from_iter(ids.iter().copied().filter(|id| !self.is_fenced(*id)));
-        for id in &new {
+        let fences = destinations
+            .into_iter()
+            .map(|(id, to)| (id, Fence { mirror: self.mirror.to_owned(), destination: format!("{to:.1000}") }));
+        let new = Vec::from_iter(fences.filter(|(id, fence)| self.image().mirrors.fences.get(id) != Some(fence)));
+        for (id, _) in &new {
             let name = &self.topic(*id)?.name;
             if let Some(owner) = self.image().mirrors.owner_of_topic(*id) {
                 return Err(format!("the topic {name} is read-only already, because of the mirror {owner}"));
@@ -209,12 +214,12 @@ impl MirrorChange<'_> {
                 return Err(format!("the brokers keep their own state in {name}"));
             }
         }
-        new.into_iter().for_each(|id| self.write(vec![fence_record(id, Some(self.mirror))]));
+        new.into_iter().for_each(|(id, fence)| self.write(vec![fence_record(id, Some(&fence))]));
         Ok(())
     }
 
     fn is_fenced(&self, id: Uuid) -> bool {
-        self.image().mirrors.fences.get(&id).is_some_and(|owner| owner == self.mirror)
+        self.image().mirrors.fences.get(&id).is_some_and(|fence| fence.mirror == self.mirror)
     }
 
     fn topic(&self, id: Uuid) -> Result<&Topic, String> {

@@ -38,8 +38,8 @@ pub enum Action {
     Resume(Option<Vec<Uuid>>),
     /// Makes topics writable. Without a selection it also stops the mirror itself.
     Stop(Option<Vec<Uuid>>),
-    /// Stops the writes to topics of a source. The mirror need not exist on that cluster.
-    Fence(Vec<Uuid>),
+    /// Stops the writes to topics of a source, each with the destination's cluster id. The mirror need not exist on the source.
+    Fence(BTreeMap<Uuid, String>),
     Unfence(Option<Vec<Uuid>>),
     /// Makes fenced topics follow their former mirror.
     Reverse(Vec<ReversedTopic>),

@@ -73,6 +73,8 @@ pub struct PartitionReport {
     pub leader: NodeId,
     pub leader_epoch: LeaderEpoch,
     pub log_start: Offset,
+    /// Users have deleted the records below this offset.
+    pub deleted_end: Offset,
     pub last_stable_offset: Offset,
     pub high_watermark: Offset,
     pub log_end: Offset,
@@ -93,6 +95,7 @@ wire_struct!(PartitionReport {
     leader,
     leader_epoch,
     log_start,
+    deleted_end,
     last_stable_offset,
     high_watermark,
     log_end,
@@ -117,13 +120,15 @@ pub struct TopicReport {
     /// This is `None` for a fenced topic that has never been a copy.
     pub state: Option<TopicState>,
     pub is_fenced: bool,
+    /// The id of the cluster for which the topic is fenced.
+    pub fence_destination: String,
     /// It has every partition. Those that the broker does not lead are in the state [`PartitionState::Unknown`].
     pub partitions: BTreeMap<i32, PartitionReport>,
     /// A stopped topic has the cuts that its leaders have reported. After a failback or a switchover, a copy has its source's.
     pub cuts: BTreeMap<i32, Cut>,
 }
 
-wire_struct!(TopicReport { id, source_id, state, is_fenced, partitions, cuts });
+wire_struct!(TopicReport { id, source_id, state, is_fenced, fence_destination, partitions, cuts });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorReport {

@@ -20,7 +20,7 @@ pub const ACLS_EXCLUDE: &str = "acls.exclude";
 pub const REPLICATION_FACTOR: &str = "replication.factor";
 /// A failover or switchover of the whole mirror sets this.
 pub const STOPPED: &str = "stopped";
-const PROPERTIES_EXCLUDE: &str = "topic.properties.exclude";
+pub const PROPERTIES_EXCLUDE: &str = "topic.properties.exclude";
 const REFRESH_INTERVAL: &str = "metadata.refresh.interval.ms";
 const FETCH_BYTES: &str = "fetch.max.bytes";
 const RESPONSE_BYTES: &str = "fetch.response.max.bytes";

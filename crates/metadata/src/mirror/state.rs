@@ -7,8 +7,8 @@
 //! |---|---|
 //! | `config.MIRROR.KEY` | The setting |
 //! | `topic.TOPIC_ID` | `MIRROR STATE SOURCE_TOPIC_ID` |
-//! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH SOURCE_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction |
-//! | `fence.TOPIC_ID` | The mirror whose switchover has stopped the writes |
+//! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction |
+//! | `fence.TOPIC_ID` | `MIRROR DESTINATION_CLUSTER_ID` |
 //! | `acl.ACL_ID` | The mirror that has copied the ACL |
 
 use std::collections::BTreeMap;
@@ -65,14 +65,18 @@ wire_struct!(OpenTransaction { producer_id, first_offset });
 
 /// The place where a failover or switchover has ended a partition's copy. A stopped topic has its own cuts. A topic that follows its
 /// former mirror has that mirror's.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     /// The first offset that is not the source's. It is −1 until the leader has reported it.
     pub offset: Offset,
     /// The batches are the promoted cluster's own from this leader epoch on.
     pub promotion_epoch: LeaderEpoch,
+    /// The wall-clock time of the failover.
+    pub time_ms: i64,
     /// The source's last high watermark that the leader knew, or −1.
     pub source_end: Offset,
+    /// Before the failback, users had deleted the old source's records below this offset. The promoted cluster has −1.
+    pub deleted_end: Offset,
     /// The abort markers and the reset of the producers are committed.
     pub is_complete: bool,
     pub aborted_count: i32,
@@ -80,7 +84,7 @@ pub struct Cut {
     pub aborted: Vec<OpenTransaction>,
 }
 
-wire_struct!(Cut { offset, promotion_epoch, source_end, is_complete, aborted_count, aborted });
+wire_struct!(Cut { offset, promotion_epoch, time_ms, source_end, deleted_end, is_complete, aborted_count, aborted });
 
 impl Cut {
     /// This many fit into the value of a key.
@@ -100,7 +104,9 @@ impl Cut {
         Some(Cut {
             offset: words.next()?.parse().ok()?,
             promotion_epoch: words.next()?.parse().ok()?,
+            time_ms: words.next()?.parse().ok()?,
             source_end: words.next()?.parse().ok()?,
+            deleted_end: words.next()?.parse().ok()?,
             is_complete: words.next()?.parse().ok()?,
             aborted_count: words.next()?.parse().ok()?,
             aborted: words.map_while(transaction).collect(),
@@ -124,6 +130,20 @@ impl MirrorTopic {
     }
 }
 
+/// A switchover or a failback has stopped the writes to a topic of this cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fence {
+    pub mirror: String,
+    /// The id of the cluster that takes over. Several clusters may have a mirror of this name.
+    pub destination: String,
+}
+
+impl Fence {
+    fn parse(text: &str) -> Option<Fence> {
+        text.split_once(' ').map(|(mirror, id)| Fence { mirror: mirror.to_owned(), destination: id.to_owned() })
+    }
+}
+
 /// Invariant: `topics`, `cuts` and `fences` name only topics that exist.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Mirrors {
@@ -131,7 +151,7 @@ pub struct Mirrors {
     pub settings: BTreeMap<String, BTreeMap<String, String>>,
     pub topics: BTreeMap<Uuid, MirrorTopic>,
     pub cuts: BTreeMap<PartitionKey, Cut>,
-    pub fences: BTreeMap<Uuid, String>,
+    pub fences: BTreeMap<Uuid, Fence>,
     pub acls: BTreeMap<Uuid, String>,
 }
 
@@ -151,13 +171,22 @@ impl Mirrors {
             topic.state == TopicState::Stopped && self.cuts.get(&key).is_none_or(|cut| cut.is_complete)
         };
         let topic = self.topics.get(&key.topic_id).filter(|topic| !is_promoted(topic));
-        topic.map(|topic| &topic.mirror).or(self.fences.get(&key.topic_id)).map(String::as_str)
+        topic
+            .map(|topic| &topic.mirror)
+            .or(self.fences.get(&key.topic_id).map(|fence| &fence.mirror))
+            .map(String::as_str)
     }
 
     /// Like [`Mirrors::owner_of`], for any partition of a topic.
     pub fn owner_of_topic(&self, id: Uuid) -> Option<&str> {
         let cut = self.cuts.range(PartitionKey::topic_range(id)).map(|(key, _)| *key);
         cut.chain([PartitionKey::new(id, 0)]).find_map(|key| self.owner_of(key))
+    }
+
+    /// Returns the cut if a consumer's position lies among the records that a failback has removed.
+    pub fn cut_before(&self, key: PartitionKey, offset: Offset, leader_epoch: LeaderEpoch) -> Option<Offset> {
+        let cut = self.cuts.get(&key).filter(|cut| cut.deleted_end.is_known() && offset > cut.offset)?;
+        (leader_epoch.is_known() && leader_epoch < cut.promotion_epoch).then_some(cut.offset)
     }
 
     /// Returns a mirror that needs all nodes to run Zwirn.
@@ -186,7 +215,7 @@ impl Mirrors {
             ("topic" | "fence", Some(topic)) => {
                 match kind {
                     "topic" => set(&mut self.topics, topic.id, value.and_then(MirrorTopic::parse)),
-                    _ => set(&mut self.fences, topic.id, value.map(str::to_owned)),
+                    _ => set(&mut self.fences, topic.id, value.and_then(Fence::parse)),
                 }
                 delta.partitions.extend(topic.partitions.keys().map(|number| PartitionKey::new(topic.id, *number)));
             }
@@ -216,7 +245,7 @@ impl Mirrors {
         settings
             .chain(self.topics.iter().map(|(id, topic)| topic_record(*id, Some(topic))))
             .chain(self.cuts.iter().map(|(key, cut)| cut_record(*key, Some(cut))))
-            .chain(self.fences.iter().map(|(id, mirror)| fence_record(*id, Some(mirror))))
+            .chain(self.fences.iter().map(|(id, fence)| fence_record(*id, Some(fence))))
             .chain(self.acls.iter().map(|(id, mirror)| acl_record(*id, Some(mirror))))
     }
 }
@@ -247,18 +276,45 @@ pub(crate) fn topic_record(id: Uuid, topic: Option<&MirrorTopic>) -> Record {
 }
 
 pub(crate) fn cut_record(key: PartitionKey, cut: Option<&Cut>) -> Record {
-    let text = |Cut { offset, promotion_epoch, source_end, is_complete, aborted_count, aborted }: &Cut| {
-        let head = format!("{offset} {promotion_epoch} {source_end} {is_complete} {aborted_count}");
+    let text = |Cut {
+                    offset,
+                    promotion_epoch,
+                    time_ms,
+                    source_end,
+                    deleted_end,
+                    is_complete,
+                    aborted_count,
+                    aborted,
+                }: &Cut| {
+        let head =
+            format!("{offset} {promotion_epoch} {time_ms} {source_end} {deleted_end} {is_complete} {aborted_count}");
         let listed = aborted.iter().take(Cut::TRANSACTIONS_MAX);
         listed.fold(head, |text, open| text + &format!(" {}:{}", open.producer_id, open.first_offset))
     };
     record(format_args!("cut.{}.{}", key.topic_id, key.partition), cut.map(text))
 }
 
-pub(crate) fn fence_record(id: Uuid, mirror: Option<&str>) -> Record {
-    record(format_args!("fence.{id}"), mirror.map(str::to_owned))
+pub(crate) fn fence_record(id: Uuid, fence: Option<&Fence>) -> Record {
+    record(format_args!("fence.{id}"), fence.map(|fence| format!("{} {}", fence.mirror, fence.destination)))
 }
 
 pub(crate) fn acl_record(id: Uuid, mirror: Option<&str>) -> Record {
     record(format_args!("acl.{id}"), mirror.map(str::to_owned))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failbacks_stored_cut_lowers_only_positions_of_the_old_history() {
+        let (key, text) = (PartitionKey::new(Uuid::ZERO, 0), "100 100107 1798000000000 120 3 true 2 7:90 8:95");
+        let cut = Cut::parse(text).expect("valid");
+        assert!(matches!(cut_record(key, Some(&cut)), MetadataRecord::Config(r) if r.value.as_deref() == Some(text)));
+        assert_eq!(cut.stable_offset(), Offset(90));
+        let mirrors = Mirrors { cuts: [(key, cut)].into(), ..Default::default() };
+        let positions = [(110, 7), (100, 7), (110, 100_107), (110, -1)];
+        let lowered = positions.map(|(offset, epoch)| mirrors.cut_before(key, Offset(offset), LeaderEpoch(epoch)));
+        assert_eq!(lowered, [Some(Offset(100)), None, None, None]);
+    }
 }

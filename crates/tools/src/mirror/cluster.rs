@@ -100,8 +100,13 @@ impl Cluster {
 
     /// Returns the report of a mirror that must exist.
     pub fn mirror(&mut self) -> Result<MirrorReport, String> {
-        let mirror = Some(self.report()?).filter(|mirror| !mirror.settings.is_empty());
-        mirror.ok_or_else(|| format!("the cluster {} has no mirror {}", self.id, self.name))
+        match (self.report()?, &self.id, &self.name) {
+            (mirror, ..) if !mirror.settings.is_empty() => Ok(mirror),
+            (mirror, id, name) if mirror.topics.is_empty() => Err(format!("the cluster {id} has no mirror {name}")),
+            (_, id, name) => Err(format!(
+                "the cluster {id} is the source of the mirror {name}. Run the command against the destination, or `zwirn mirror unfence {name}` if that is lost"
+            )),
+        }
     }
 
     /// Waits until the reports show every command that the controller has received.

@@ -13,7 +13,7 @@ use super::groups::{GroupOffsets, Offsets};
 use super::output::{grouped, listed, warn};
 use super::reverse::{Reversal, await_mirroring};
 use super::wait::Interrupt;
-use super::{Cluster, Scope, is_copy, require_final, require_visible, settings};
+use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_visible, settings};
 use crate::argparse::Parsed;
 use crate::client::Topic;
 use crate::invocation::shell_option;
@@ -40,6 +40,7 @@ pub fn run(
         return Err(format!("this cluster, {}, is not the source of the mirror {} at --from", old.id, old.name));
     }
     require_visible(&forward).and(require_visible(&existing))?;
+    require_own_fences(&existing, scope, &new.id)?;
     forward.topics.retain(|_, topic| !is_copy(topic));
     if forward.topics.is_empty() {
         return Err("no selected topic has failed over to the cluster at --from".to_owned());
@@ -58,10 +59,17 @@ pub fn run(
     let reversal = Reversal { given, existing, is_whole: scope.is_whole() && !forward.is_running };
     reversal.check(old, &forward)?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
-    stop_writes(old, &pending, &limits, &reversal.existing, timeout, terminal)?;
+    stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
     GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
     let result = reversal.apply(old, &forward).and_then(|()| await_mirroring(old, &forward, timeout));
-    result.map_err(|why| format!("{why}. The topics are read-only here; run the command again to finish"))?;
+    let options = replay_options(parsed, &reversal.given[BOOTSTRAP_SERVERS]);
+    if let Err(why) = result {
+        // A partition's remedy may be its deletion, which the replay has to precede.
+        print_replays(old, &forward, &options, terminal).unwrap_or_else(|why| warn(terminal, why));
+        return Err(format!(
+            "{why}. The topics are read-only here, and more records may reach the quarantine; run the command again to finish"
+        ));
+    }
     terminal.row(format_args!(
         "Failed back: this cluster mirrors {} of {}.",
         counted(forward.topics.len(), "topic"),
@@ -79,7 +87,7 @@ pub fn run(
             format_args!("the other cluster has no copy of these topics, so they stay writable here: {}", listed(left)),
         );
     }
-    print_replays(old, &forward, &replay_options(parsed, &reversal.given[BOOTSTRAP_SERVERS]), terminal)
+    print_replays(old, &forward, &options, terminal)
 }
 
 /// A partition that was added after the failover shares no record with the old source. Its leader epochs begin at the topic's highest.
@@ -111,7 +119,7 @@ fn stop_writes(
     old: &mut Cluster,
     pending: &MirrorReport,
     limits: &Offsets,
-    before: &MirrorReport,
+    Reversal { given, existing: before, .. }: &Reversal,
     timeout: Duration,
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
@@ -126,7 +134,7 @@ fn stop_writes(
             groups.require_lowerable(&mut old.client, limits)
         })
     };
-    old.send(Action::Fence(ids.clone()))?;
+    old.send(Action::Fence(ids.iter().map(|id| (*id, given[SOURCE_CLUSTER_ID].clone())).collect()))?;
     let result = wait(old, Duration::from_secs(1)).or_else(|why| {
         terminal.row(format_args!("The failback waits up to {} s, because {why}.", timeout.as_secs()));
         let _ = terminal.out.flush();
@@ -171,17 +179,19 @@ fn print_replays(
         for (number, (first, last)) in &ranges {
             terminal.row(format_args!("The quarantine has the offsets {first} to {last} of {name}-{number}."));
         }
-        // The older entries may have been replayed already.
-        let selection: String = match older.is_empty() {
-            true => shell_option("reason", "lost-by-leader"),
-            false => new.iter().map(|entry| shell_option("entry", &quarantine::entry_id(entry))).collect(),
-        };
+        if !older.is_empty() {
+            let ids = listed(older.iter().map(|entry| quarantine::entry_id(entry)));
+            terminal.row(format_args!(
+                "These entries of {name} are older than the failover, so the replay leaves them out: {ids}."
+            ));
+        }
+        let selection = shell_option("reason", "lost-by-leader");
         let [from, to] = ["topic", "to-topic"].map(|long| shell_option(long, name));
         commands.extend((!new.is_empty()).then(|| format!("  zwirn quarantine replay{options}{from}{to}{selection}")));
     }
     terminal.row(match commands.is_empty() {
         true => "No broker reports quarantined records beyond the cut.",
-        false => "Run each of these commands once to deliver the records. The login for the other cluster needs Write.",
+        false => "These commands deliver the records. The login for the other cluster needs Read and Write.",
     });
     commands.iter().for_each(|command| terminal.row(command));
     Ok(())

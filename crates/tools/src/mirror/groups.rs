@@ -48,13 +48,12 @@ impl GroupOffsets {
         active.map(|(group, _)| group.group_id.as_str()).collect()
     }
 
-    /// Fails while a group with an offset above `limits` has members, because it cannot be lowered then. A restarted cluster keeps
+    /// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps
     /// dead members for their session timeout.
     pub fn require_lowerable(&self, client: &mut Client, limits: &Offsets) -> Result<(), String> {
-        let is_above =
-            |offsets: &Offsets| offsets.iter().any(|(key, offset)| limits.get(key).is_some_and(|limit| limit < offset));
+        let reads = |offsets: &Offsets| offsets.keys().any(|key| limits.contains_key(key));
         let mut ids =
-            Vec::from_iter(self.0.iter().filter(|(_, offsets)| is_above(offsets)).map(|(group, _)| &group.group_id));
+            Vec::from_iter(self.0.iter().filter(|(_, offsets)| reads(offsets)).map(|(group, _)| &group.group_id));
         if !ids.is_empty() {
             let current =
                 client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
@@ -63,7 +62,7 @@ impl GroupOffsets {
         match ids.is_empty() {
             true => Ok(()),
             false => Err(format!(
-                "these groups have read beyond the cut, and their members must stop or time out: {}",
+                "these groups may have read beyond the cut, and their members must stop or time out: {}",
                 listed(ids)
             )),
         }

@@ -123,8 +123,27 @@ pub fn set_state(
 pub fn delete(cluster: &mut Cluster, terminal: &mut Terminal<'_>) -> Result<(), String> {
     cluster.mirror()?;
     cluster.send(Action::Delete)?;
-    terminal.row(format_args!("Deleted the mirror {}. Its topics stay.", cluster.name));
+    terminal.row(format_args!(
+        "Deleted the mirror {}. Its topics stay, and their old source can no longer fail back.",
+        cluster.name
+    ));
     settle(cluster, |mirror| mirror.settings.is_empty()).map(drop)
+}
+
+/// Runs against a source whose destination is gone.
+pub fn unfence(cluster: &mut Cluster, scope: &Scope, terminal: &mut Terminal<'_>) -> Result<(), String> {
+    let mut mirror = cluster.report()?;
+    super::require_visible(&mirror)?;
+    mirror.topics.retain(|name, topic| topic.is_fenced && scope.contains(name));
+    let destination =
+        &mirror.topics.values().next().ok_or("no selected topic of this cluster is fenced")?.fence_destination;
+    cluster.send(Action::Unfence(Some(mirror.topics.values().map(|topic| topic.id).collect())))?;
+    terminal.row(format_args!("This cluster accepts writes to {} again.", counted(mirror.topics.len(), "topic")));
+    warn(
+        terminal,
+        format_args!("the cluster {destination} may have taken over already, so keep the clients away from it"),
+    );
+    cluster.await_metadata()
 }
 
 pub fn recover(

@@ -59,6 +59,7 @@ fn run(parsed: &Parsed, is_flag_form: bool, terminal: &mut Terminal<'_>) -> Resu
         "recover" => manage::recover(cluster, scope, timeout, terminal),
         "failover" => failover::run(cluster, scope, timeout, terminal),
         "switchover" => switchover::run(cluster, parsed, scope, timeout, terminal),
+        "unfence" => manage::unfence(cluster, scope, terminal),
         "failback" => failback::run(cluster, parsed, scope, timeout, terminal),
         _ => manage::delete(cluster, terminal),
     }
@@ -126,6 +127,15 @@ fn require_final<'a>(name: &str, source: &'a MirrorReport) -> Result<&'a TopicRe
         }
     }
     Ok(topic)
+}
+
+/// Another cluster's mirror of the same name may have fenced the source.
+fn require_own_fences(source: &MirrorReport, scope: &Scope, destination: &str) -> Result<(), String> {
+    let mut fenced = source.topics.iter().filter(|(name, topic)| topic.is_fenced && scope.contains(name));
+    match fenced.find(|(_, topic)| topic.fence_destination != destination) {
+        Some((name, topic)) => Err(format!("the source hands {name} over to the cluster {}", topic.fence_destination)),
+        None => Ok(()),
+    }
 }
 
 fn require_visible(mirror: &MirrorReport) -> Result<(), String> {

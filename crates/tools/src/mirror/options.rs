@@ -66,6 +66,7 @@ pub(crate) const PROGRAM: Program = Program {
             &[FROM, FILE, TOPICS, TIMEOUT],
         ),
         command("recover", "Lets failed partitions go on.", &[TOPICS, TIMEOUT]),
+        command("unfence", "Runs against a source, and ends a switchover whose destination is lost.", &[TOPICS]),
         command("delete", "Forgets a mirror that has no read-only topic. The topics stay.", &[]),
     ],
 };

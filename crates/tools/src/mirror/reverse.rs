@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use metadata::mirror::settings::*;
-use metadata::mirror::{Action, MirrorReport, PartitionState, ReversedTopic};
+use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, ReversedTopic};
 use protocol::error::ErrorCode;
 use security::acl::AclFilter;
 
@@ -12,6 +12,7 @@ use super::settings::{self, Values};
 use super::wait::poll;
 use super::{Cluster, require_state};
 
+const REPORT_TIME: Duration = Duration::from_secs(30);
 const SELECTION: [&str; 6] =
     [TOPICS_INCLUDE, TOPICS_EXCLUDE, GROUPS_INCLUDE, GROUPS_EXCLUDE, ACLS_INCLUDE, ACLS_EXCLUDE];
 
@@ -38,6 +39,10 @@ impl Reversal {
                 names = settings::extended(&self.existing, TOPICS_INCLUDE, &names);
             }
             values.insert(TOPICS_INCLUDE.to_owned(), names);
+        }
+        // Each cluster keeps the settings that were its own, or the old source would get the copy's retention.
+        if let Some(keys) = forward.setting(PROPERTIES_EXCLUDE) {
+            values.insert(PROPERTIES_EXCLUDE.to_owned(), settings::extended(&self.existing, PROPERTIES_EXCLUDE, keys));
         }
         values.extend(self.given.clone());
         MirrorSettings::validate(&values).map_err(|why| format!("the reverse mirror is invalid: {why}"))?;
@@ -70,9 +75,20 @@ impl Reversal {
         let has_authorizer = acls.and_then(|acls| acls.err()?.code()) != Some(ErrorCode::SecurityDisabled);
         old.send(self.action(forward, has_authorizer)?)?;
         let existing = old.topics()?;
-        let topics = forward.topics.iter().filter(|(name, _)| existing.contains_key(*name));
-        let topics =
-            topics.map(|(name, t)| ReversedTopic { id: existing[name].id, source_id: t.id, cuts: t.cuts.clone() });
+        let fenced = poll(REPORT_TIME, || {
+            let report = old.report()?;
+            let mut topics = report.topics.iter().filter(|(name, t)| t.is_fenced && forward.topics.contains_key(*name));
+            topics.try_for_each(|(name, topic)| require_state(name, topic, PartitionState::Fenced))?;
+            Ok(report)
+        })?;
+        let topics = forward.topics.iter().filter(|(name, _)| existing.contains_key(*name)).map(|(name, topic)| {
+            let deleted_end = |number| Some(fenced.topics.get(name)?.partitions.get(number)?.deleted_end);
+            let cuts = topic
+                .cuts
+                .iter()
+                .map(|(n, cut)| (*n, Cut { deleted_end: deleted_end(n).unwrap_or_default(), ..cut.clone() }));
+            ReversedTopic { id: existing[name].id, source_id: topic.id, cuts: cuts.collect() }
+        });
         old.send(Action::Reverse(topics.collect()))
     }
 }
@@ -82,7 +98,15 @@ pub fn await_mirroring(old: &mut Cluster, forward: &MirrorReport, timeout: Durat
     poll(timeout, || {
         let mirror = old.mirror()?;
         let mut topics = mirror.topics.iter().filter(|(name, _)| forward.topics.contains_key(*name));
-        let result = topics.try_for_each(|(name, topic)| require_state(name, topic, PartitionState::Mirroring));
+        let result = topics.try_for_each(|(name, topic)| {
+            require_state(name, topic, PartitionState::Mirroring)?;
+            // The source has confirmed the log by now, but its first records can still stop the partition.
+            let mut behind = topic.partitions.iter().filter(|(_, p)| p.lag() != Some(0));
+            match behind.find(|(number, p)| topic.cuts.get(number).is_some_and(|cut| p.log_end <= cut.offset)) {
+                Some((number, _)) => Err(format!("{name}-{number} has not passed the cut")),
+                None => Ok(()),
+            }
+        });
         result.map_err(|why| mirror.problems.first().cloned().unwrap_or(why))
     })
     .map_err(|why| format!("the old source has the mirror {}, but does not copy yet: {why}", old.name))

@@ -15,7 +15,7 @@ use super::groups::{GroupOffsets, Offsets};
 use super::output::{grouped, listed, or_unknown, warn};
 use super::reverse::{Reversal, await_mirroring};
 use super::wait::{Interrupt, poll};
-use super::{Cluster, Scope, is_copy, require_final, require_state, require_visible, settings};
+use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_state, require_visible, settings};
 use crate::argparse::Parsed;
 use crate::client::consumer::LATEST;
 use crate::moves::counted;
@@ -58,6 +58,7 @@ pub fn run(
     let before = can_fence.then(|| source.await_metadata().and_then(|()| source.report()));
     let before = before.transpose().map_err(on_source)?.unwrap_or_default();
     require_visible(&mirror).and(require_visible(&before).map_err(on_source))?;
+    require_own_fences(&before, scope, &destination.id)?;
     let (deadline, fenced) = (Instant::now() + timeout, BTreeSet::new());
     let mut switchover = Switchover { destination, source, scope, can_fence, deadline, before, fenced };
     if parsed.has("cancel") { switchover.cancel(&mirror, terminal) } else { switchover.run(mirror, parsed, terminal) }
@@ -251,7 +252,8 @@ impl Switchover<'_> {
             return Ok(());
         }
         self.fenced.extend(&ids);
-        self.source.send(Action::Fence(ids)).map_err(|why| format!("the source does not stop its writes: {why}"))
+        let fences = ids.into_iter().map(|id| (id, self.destination.id.clone())).collect();
+        self.source.send(Action::Fence(fences)).map_err(|why| format!("the source does not stop its writes: {why}"))
     }
 
     /// Returns the copies and their ends if those are the source's.

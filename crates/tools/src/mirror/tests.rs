@@ -52,8 +52,7 @@ fn a_reverse_mirror_keeps_its_login_and_replaces_its_selection() {
 fn a_failback_never_truncates_the_cluster_that_has_taken_over_last() {
     let stopped = |epoch| {
         let (offset, promotion_epoch) = (Offset(5), LeaderEpoch(epoch));
-        let cut =
-            Cut { offset, promotion_epoch, source_end: offset, is_complete: true, aborted_count: 0, aborted: vec![] };
+        let cut = Cut { offset, promotion_epoch, source_end: offset, is_complete: true, ..Default::default() };
         TopicReport {
             state: Some(TopicState::Stopped),
             source_id: Uuid::ONE,

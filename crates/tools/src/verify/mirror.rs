@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use metadata::mirror::TopicReport;
+use metadata::mirror::{PartitionState, TopicReport};
 use protocol::{NodeId, Offset};
 use serde_json::json;
 use storage::compare::{Comparison, ComparisonPlan, Difference, DifferenceKind, Report};
@@ -53,9 +53,15 @@ pub fn run(parsed: &Parsed, rate: u64, terminal: &mut Terminal<'_>) -> Result<u8
         progress.clear();
         counts[usize::from(outcome.print(&copy.key, parsed.has("json"), terminal))] += 1;
     }
+    for key in originals.keys().filter(|(name, number)| !mirror.topics[name].partitions.contains_key(number)) {
+        let outcome = Outcome { doubts: vec!["the partition has no copy".to_owned()], ..Default::default() };
+        counts[usize::from(outcome.print(key, parsed.has("json"), terminal))] += 1;
+    }
+    let followers = copies.iter().filter(|copy| is_copy(&mirror.topics[&copy.key.0]));
+    report_missing(followers.filter_map(|copy| Some((*originals.get(&copy.key)?, copy))), terminal);
     let ([equal, different, unknown], read) = (counts, size(readers.iter().map(ReplicaReader::bytes).sum()));
     if !parsed.has("json") {
-        let partitions = counted(copies.len(), "partition");
+        let partitions = counted(equal + different + unknown, "partition");
         terminal.row(format_args!("Compared {partitions} with the source ({read} read): {equal} equal, {different} different, {unknown} unknown."));
     }
     let skipped = if wanted.is_empty() {
@@ -75,6 +81,22 @@ pub fn run(parsed: &Parsed, rate: u64, terminal: &mut Terminal<'_>) -> Result<u8
         (0, _) => UNKNOWN,
         _ => DIFFERENT,
     })
+}
+
+/// Counts the source's offsets that lie outside the copies.
+fn report_missing<'a>(pairs: impl Iterator<Item = (&'a Target, &'a Target)>, terminal: &mut Terminal<'_>) {
+    let (mut expired, mut lag) = (0, 0);
+    for ((_, source), (_, copy)) in
+        pairs.filter_map(|(source, copy)| source.plan.as_ref().ok().zip(copy.plan.as_ref().ok()))
+    {
+        expired += copy.start.min(source.end).saturating_since(source.start).max(0) as usize;
+        lag += source.end.saturating_since(copy.end).max(0) as usize;
+    }
+    for (count, why) in [(expired, "that they have deleted already"), (lag, "that they have not fetched yet")] {
+        if count > 0 {
+            terminal.error(format_args!("The copies lack {} of the source {why}.", counted(count, "offset")));
+        }
+    }
 }
 
 fn check(
@@ -104,7 +126,11 @@ fn check(
         .map(|r| format!("{} was not read at {}: {}", SIDES[r.broker.0 as usize], span(&r.offsets), r.reason));
     let overtaken =
         (is_copy(topic) && end < of_source.start).then(|| "the source's log starts beyond the copy's end".to_owned());
-    Ok(Outcome { offsets, differences, doubts: unexplained.chain(unread).chain(overtaken).collect() })
+    let state = topic.partitions.get(&copy.key.1).map(|p| p.state).filter(|state| *state != PartitionState::Mirroring);
+    let stalled = state.filter(|_| is_copy(topic) && end < of_source.end);
+    let stalled =
+        stalled.map(|state| format!("the copy is {}, and lacks {}", state.name(), span(&(end..of_source.end))));
+    Ok(Outcome { offsets, differences, doubts: unexplained.chain(unread).chain(overtaken).chain(stalled).collect() })
 }
 
 fn compare(

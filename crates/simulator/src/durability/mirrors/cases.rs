@@ -22,6 +22,9 @@ pub const ALL: &[(&str, Case)] = &[
     ("restarted source", restarted_source),
     ("reused epoch", reused_epoch),
     ("compacted recovery", compacted_recovery),
+    ("missed tombstones", missed_tombstones),
+    ("loop", mutual_mirrors),
+    ("two destinations", two_destinations),
     ("many topics", many_topics),
     ("group offsets", group_offsets),
     ("snapshot", snapshot),
@@ -130,6 +133,54 @@ fn compacted_recovery() -> Verdict {
     sites.recover((COMPACTED, 0))?;
     sites.has_source_loss = false;
     sites.converge()
+}
+
+/// The new source's cleaner drops records while the old one is away. The old one's own late write must not hide how long that was.
+fn missed_tombstones() -> Verdict {
+    let (sites, partition) = (&mut mirrored("log.cleaner.delete.retention.ms=20000\n", &[])?, (COMPACTED, 0));
+    sites.write(Source, partition, 5)?;
+    sites.converge()?;
+    let promoted = sites.promote()?;
+    for _ in 0..10 {
+        sites.write(Destination, partition, 6)?;
+        sites.end_transactions(Destination, partition)?;
+        sites.rig.run(3_000);
+    }
+    sites.write(Source, partition, 1)?;
+    sites.fail_back(&promoted)?;
+    let copy = |sites: &mut Sites| sites.report(Destination).topics[COMPACTED].partitions[&0].clone();
+    sites.eventually(|sites| {
+        let copy = copy(sites);
+        ensure!(copy.problem.as_ref().is_some_and(|why| why.contains("delete.retention.ms")), "the copy is {copy:?}");
+        Ok(())
+    })?;
+    sites.eventually(|sites| {
+        sites.recover(partition)?;
+        ensure!(copy(sites).lag() == Some(0), "the copy does not recover");
+        Ok(())
+    })
+}
+
+/// Two clusters mirror each other. A deleted topic must not come back from its own copy.
+fn mutual_mirrors() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    sites.start_mirror(Source, &[])?;
+    sites.on(Source).delete(TOPIC);
+    sites.rig.run(10_000);
+    let report = sites.report(Source);
+    let is_reported = report.topic_problems.get(TOPIC).is_some_and(|why| why.contains("loop"));
+    ensure!(is_reported && report.topics.is_empty(), "the loop goes unnoticed: {report:?}");
+    Ok(())
+}
+
+/// Only one of two clusters with a mirror of the same name may take a topic over.
+fn two_destinations() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    let id = sites.report(Destination).topics[TOPIC].source_id;
+    let mut fence = |cluster: &str| sites.command(Source, Action::Fence(BTreeMap::from([(id, cluster.to_owned())])));
+    fence("b").and_then(|()| fence("b"))?;
+    ensure!(fence("c").is_err(), "the source hands a topic over twice");
+    Ok(())
 }
 
 /// The topics need more than one request to the source. They are empty and have one replica.

@@ -86,7 +86,11 @@ impl Sites {
 
     fn fence(&mut self, copies: &MirrorReport) -> Verdict {
         tracing::info!("the operator fences the source");
-        self.command(Source, Action::Fence(copies.topics.values().map(|topic| topic.source_id).collect()))?;
+        let destination = CLUSTER_IDS[self.index(Destination)];
+        self.command(
+            Source,
+            Action::Fence(copies.topics.values().map(|topic| (topic.source_id, destination.to_owned())).collect()),
+        )?;
         self.interrupt(Source);
         Ok(())
     }
