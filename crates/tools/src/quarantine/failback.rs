@@ -1,20 +1,26 @@
-//! The entries of a mirror's failback. They begin at the first transaction that was open at the cut, so the cluster that has taken over
-//! has some of their batches. From the cut on, its offsets belong to other records.
+//! The entries of a mirror's failback. They can begin below the cut, so the cluster that has taken over has some of their batches.
+//! From the cut on, its offsets belong to other records.
 
 use std::collections::BTreeMap;
 
 use chronicle::quarantine::EntryInfo;
-use metadata::mirror::{Cut, Query, TopicReport};
+use metadata::mirror::{Cut, PROMOTION_EPOCH_JUMP, Query, TopicReport};
 use protocol::records::BatchHeader;
 
-use super::is_lost_by_leader;
+use super::{entry_id, is_lost_by_leader};
+use crate::argparse::Parsed;
 use crate::client::Client;
 use crate::mirror::{is_copy, try_fetch_report};
 use crate::terminal::{Terminal, printable};
 
-/// Whether the failback to this cut has made an entry.
+/// The old source's clock may be this far behind the other cluster's.
+const CLOCK_SKEW_MS_MAX: i64 = 3_600_000;
+
+/// Whether the failback to this cut has made an entry. The records of an earlier failover are at least two promotions old.
 pub(crate) fn is_of_failback(entry: &EntryInfo, cut: &Cut) -> bool {
-    is_lost_by_leader(entry) && entry.first_offset >= cut.stable_offset().0 && entry.last_epoch < cut.promotion_epoch.0
+    is_lost_by_leader(entry)
+        && (1..PROMOTION_EPOCH_JUMP * 3 / 2).contains(&cut.promotion_epoch.0.saturating_sub(entry.last_epoch))
+        && entry.time_ms >= cut.time_ms.saturating_sub(CLOCK_SKEW_MS_MAX)
 }
 
 /// What the mirrors know about the entries' topic.
@@ -24,6 +30,8 @@ pub struct MirrorHistory {
     pub is_mirrored: bool,
     /// The target cluster has the topic's source.
     pub follows_target: bool,
+    /// The topic is a read-only copy in the cluster that the replay writes to.
+    pub is_target_copy: bool,
     /// The cuts of the cluster that has taken over.
     pub cuts: BTreeMap<i32, Cut>,
 }
@@ -41,9 +49,7 @@ impl MirrorHistory {
         let mut find = |client: &mut Client| -> Option<TopicReport> {
             let report = try_fetch_report(client, &Query::default());
             if let Some(why) = report.as_ref().err().filter(|_| is_across) {
-                terminal.error(printable(format_args!(
-                    "Warning: a failover's cut is unknown, so the replay may write duplicates: {why}."
-                )));
+                terminal.error(printable(format_args!("Warning: a failover's cut is unknown: {why}.")));
             }
             let mut topics =
                 report.ok()??.mirrors.into_values().filter_map(|mut mirror| mirror.topics.remove(&entry.topic));
@@ -51,14 +57,73 @@ impl MirrorHistory {
         };
         let own = find(local);
         let target_id = target.as_ref().and_then(|client| Some(client.metadata.topics.get(&entry.topic)?.id));
-        let promoted = target.and_then(find).filter(|topic| !is_copy(topic) && topic.source_id == entry.topic_id);
+        let other = target.and_then(find);
+        let is_target_copy = if is_across { &other } else { &own }.as_ref().is_some_and(is_copy);
+        let promoted = other.filter(|topic| !is_copy(topic) && topic.source_id == entry.topic_id);
         let (is_mirrored, copy) = (own.is_some() || promoted.is_some(), own.filter(is_copy));
         let follows_target = promoted.is_some() || copy.as_ref().is_some_and(|copy| Some(copy.source_id) == target_id);
-        MirrorHistory {
-            is_mirrored,
-            follows_target,
-            cuts: promoted.or(copy).map(|topic| topic.cuts).unwrap_or_default(),
+        let mut cuts = promoted.map(|topic| topic.cuts).unwrap_or_default();
+        // Only the old source's version of a cut has `deleted_end`.
+        for (partition, own) in copy.into_iter().flat_map(|topic| topic.cuts) {
+            if cuts.get(&partition).is_none_or(|cut| cut.promotion_epoch == own.promotion_epoch) {
+                cuts.insert(partition, own);
+            }
         }
+        MirrorHistory { is_mirrored, follows_target, is_target_copy, cuts }
+    }
+
+    pub fn cut_of(&self, entry: &EntryInfo) -> Option<&Cut> {
+        self.cuts.get(&entry.partition).filter(|cut| is_of_failback(entry, cut))
+    }
+
+    /// Whether a failover or switchover has followed an entry's records. The leader epoch shows it even if the mirror is deleted.
+    pub fn precedes_promotion(&self, local: &Client, entry: &EntryInfo) -> bool {
+        let current = local.metadata.partition(&entry.topic, entry.partition).map(|partition| partition.leader_epoch);
+        let epoch = current.max(self.cuts.get(&entry.partition).map(|cut| cut.promotion_epoch.0));
+        epoch > Some(entry.last_epoch.saturating_add(PROMOTION_EPOCH_JUMP / 2))
+    }
+
+    /// Leaves out the entries of earlier failovers, and refuses a target that has not taken over from the others.
+    pub fn select(
+        &self,
+        parsed: &Parsed,
+        local: &Client,
+        entries: &[EntryInfo],
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Vec<EntryInfo>, String> {
+        let is_same_name = parsed.get("topic") == parsed.get("to-topic");
+        if is_same_name && self.is_target_copy {
+            return Err(format!(
+                "{} is a mirror's read-only copy in the target cluster. Replay to the cluster that accepts its writes",
+                entries[0].topic
+            ));
+        }
+        let is_side_topic = !is_same_name && !parsed.has("to-bootstrap-server");
+        let mut selected = Vec::new();
+        for entry in entries {
+            let (id, has_cut) = (entry_id(entry), self.cut_of(entry).is_some());
+            let risk = match has_cut {
+                _ if !is_lost_by_leader(entry) || !self.precedes_promotion(local, entry) => None,
+                true if self.follows_target || is_side_topic => None,
+                true => Some("another cluster than the target has taken over, so the replay can write duplicates"),
+                false if self.follows_target && !self.cuts.is_empty() && !parsed.has("entry") => {
+                    terminal
+                        .line(format_args!("Skipped entry {id}, which is older than the last failover (see --entry)."));
+                    continue;
+                }
+                false => {
+                    Some("the cut of its failover is unknown, so the replay can write duplicates and deleted records")
+                }
+            };
+            if let Some(risk) = risk {
+                if is_same_name && !parsed.has("entry") {
+                    return Err(format!("entry {id}: {risk}. Name the entries with --entry to replay them anyway"));
+                }
+                terminal.error(format_args!("Warning: entry {id}: {risk}."));
+            }
+            selected.push(entry.clone());
+        }
+        Ok(selected)
     }
 }
 

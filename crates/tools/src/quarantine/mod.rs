@@ -1,6 +1,8 @@
 //! `zwirn quarantine`: lists, reads, replays and deletes the records that brokers have taken out of their logs.
 
 mod failback;
+mod merge;
+mod origin;
 mod output;
 mod remote;
 mod replay;
@@ -8,6 +10,7 @@ mod salvage;
 mod target;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -88,6 +91,11 @@ pub(crate) const PROGRAM: Program = Program {
                     "Allows a target with one replica although the cluster has more brokers.",
                 ),
                 flag("include-present", "", "Also writes records that the partition still has."),
+                flag(
+                    "include-uncertain",
+                    "",
+                    "Also writes records that the target may have removed since an earlier replay.",
+                ),
                 flag(
                     "overwrite-keys",
                     "",
@@ -224,7 +232,9 @@ fn deleted_ends(entries: &[EntryInfo], live: Option<&LivePartition<'_>>, history
     let end = |entry| match is_expired_by_leader(entry) {
         true => expired,
         // A copy follows its source's log start, and the source has other records at these offsets.
-        false if history.is_mirrored && is_lost_by_leader(entry) => None,
+        false if history.is_mirrored && is_lost_by_leader(entry) => {
+            history.cut_of(entry).map(|cut| cut.deleted_end.0.max(0))
+        }
         false => others,
     };
     entries.iter().map(|entry| end(entry).unwrap_or(0)).collect()
@@ -246,10 +256,11 @@ fn show(parsed: &Parsed, brokers: &Brokers, entries: &[EntryInfo], terminal: &mu
     // A metadata refresh forgets fenced brokers, so the client that reads the entries does not look for leaders.
     let mut client = connect(parsed)?;
     let history = MirrorHistory::read(&mut client, None, entries, terminal);
+    let is_compacted = target::has_compacted_entries(&mut client, entries);
     let open_file = |entry: &EntryInfo| brokers.open(entry);
     for entries in by_partition(entries) {
         let live = LivePartition::open(&mut client, &entries[0].topic, entries[0].partition)?;
-        let mut transactions = Transactions::new(entries, &open_file);
+        let mut transactions = Transactions::new(entries, &open_file, is_compacted);
         for (entry, deleted_end) in entries.iter().zip(deleted_ends(entries, live.as_ref(), &history)) {
             match output::show(entry, open_file(entry), deleted_end, &mut transactions, terminal.out) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),

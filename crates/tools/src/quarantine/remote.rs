@@ -13,7 +13,7 @@ use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{DescribeClusterRequest, FetchRequest, FetchResponse, ListOffsetsRequest};
-use protocol::records::{BatchHeader, Batches};
+use protocol::records::{Batch, BatchHeader, Batches};
 use protocol::wire::UnknownTags;
 use storage::disposal::Permit;
 use storage::{DiskFile, FileRef, LeaderStart};
@@ -214,6 +214,8 @@ fn partition_data<'a, 'b>(response: &'a FetchResponse<'b>) -> Result<&'a Partiti
     }
 }
 
+type BatchVisitor<'a> = dyn FnMut(&Batch<'_>) -> Result<(), ClientError> + 'a;
+
 /// A partition as its leader serves it now.
 pub struct LivePartition<'a> {
     client: &'a mut Client,
@@ -257,9 +259,19 @@ impl<'a> LivePartition<'a> {
             return Ok(None);
         }
         if !self.window.contains(&offset) {
-            self.fetch(offset)?;
+            self.fetch(offset, &mut |_| Ok(()))?;
         }
         Ok(self.batches.range(offset..).next().map(|(_, header)| *header))
+    }
+
+    /// Visits the batches from this offset to the high watermark.
+    pub fn scan(&mut self, start: i64, visit: &mut BatchVisitor<'_>) -> Result<(), ClientError> {
+        let mut offset = start.max(self.offsets.start);
+        while offset < self.offsets.end {
+            self.fetch(offset, visit)?;
+            offset = self.window.end.max(offset + 1);
+        }
+        Ok(())
     }
 
     /// A response without records proves a gap only in a local log.
@@ -304,7 +316,7 @@ impl<'a> LivePartition<'a> {
         })
     }
 
-    fn fetch(&mut self, fetch_offset: i64) -> Result<(), ClientError> {
+    fn fetch(&mut self, fetch_offset: i64, visit: &mut BatchVisitor<'_>) -> Result<(), ClientError> {
         let answer = self.request(fetch_offset, PAGE_BYTES as i32, isolation_level::READ_UNCOMMITTED)?;
         let response = answer.get()?;
         let data = partition_data(&response)?;
@@ -315,6 +327,7 @@ impl<'a> LivePartition<'a> {
         self.window = fetch_offset..fetch_offset + 1;
         self.batches.clear();
         for batch in Batches::new(data.records.as_ref().map_or(&[], |records| records.bytes())).map_while(Result::ok) {
+            visit(&batch)?;
             self.window.end = batch.header.next_offset().0;
             self.batches.extend(batch.verify_crc().ok().map(|()| (batch.header.last_offset().0, batch.header)));
         }

@@ -1,26 +1,26 @@
 //! `zwirn quarantine replay`: produces quarantined records as an ordinary client.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
 use metadata::mirror::Cut;
 use protocol::Offset;
-use protocol::records::{BatchHeader, Record, Scratch};
+use protocol::records::{Batch, BatchHeader, Compression, Record, Scratch};
 use storage::quarantine::Reason;
 
 use super::failback::{MirrorHistory, is_of_failback, was_aborted, was_copied};
+use super::merge::{BatchCopy, Merge};
+use super::origin::{Origin, ReplayIndex};
 use super::output::count;
 use super::remote::{Brokers, LivePartition};
-use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_id};
+use super::salvage::{Transactions, TxnState};
 use super::target::shape;
+use super::writer::{PendingRecord, Writer};
 use super::{by_partition, deleted_ends, failure, is_lost_by_leader};
 use crate::argparse::Parsed;
 use crate::bootstrap::{connect, connect_to};
-use crate::client::producer::{self, Config, Producer};
 use crate::client::{Client, ClientError, ConfigDescription, Topics};
-use crate::console_producer::producer_config;
 use crate::props::Props;
 use crate::terminal::{Terminal, wall_ms};
 
@@ -34,6 +34,8 @@ pub enum Skip {
     Compacted,
     Aborted,
     Undecided,
+    Replayed,
+    Uncertain,
 }
 
 impl Skip {
@@ -44,14 +46,27 @@ impl Skip {
             Skip::Present => "that the partition still has (see --include-present)",
             Skip::Expired => "of damaged entries that retention has passed (see --include-present)",
             Skip::Compacted => "of damaged entries at offsets that compaction has changed (see --overwrite-keys)",
+            Skip::Replayed => "that an earlier replay has written",
+            Skip::Uncertain => "that the target may have removed since an earlier replay (see --include-uncertain)",
             Skip::Aborted => "of aborted transactions",
             Skip::Undecided => "of transactions whose outcome is unknown (see --include-undecided)",
         }
     }
 }
 
-/// Chooses the batches of one partition.
+/// One entry's copy of a record.
+pub struct Candidate<'a> {
+    pub batch: &'a BatchCopy,
+    pub record: Record<'a>,
+    pub state: Option<TxnState>,
+    pub skip: Option<Skip>,
+}
+
+/// Chooses the records of one partition.
 pub struct BatchFilter<'a> {
+    pub entries: &'a [EntryInfo],
+    /// See [`deleted_ends`].
+    pub deleted_ends: Vec<i64>,
     pub transactions: Transactions<'a>,
     /// `None` if records that the partition still has are replayed too.
     pub live: Option<LivePartition<'a>>,
@@ -59,11 +74,48 @@ pub struct BatchFilter<'a> {
     pub includes_compacted: bool,
     /// The cut of the cluster that has taken the partition over.
     pub cut: Option<&'a Cut>,
-    pub visited: BTreeSet<BatchId>,
 }
 
 impl BatchFilter<'_> {
-    pub fn skip(&mut self, entry: &EntryInfo, header: &BatchHeader, places: &[i64]) -> io::Result<Option<Skip>> {
+    /// Returns the records of a batch's copies in the order of their offsets. Each replica's cleaner may have kept other ones.
+    pub fn records<'b>(
+        &mut self,
+        copies: &'b [BatchCopy],
+        scratches: &'b mut Vec<Scratch>,
+        damaged_bytes: &mut u64,
+    ) -> Result<Vec<Candidate<'b>>, String> {
+        scratches.resize_with(copies.len().max(scratches.len()), Scratch::default);
+        let mut all = Vec::new();
+        for (batch, scratch) in copies.iter().zip(scratches) {
+            let records = Batch { header: batch.header, bytes: &batch.bytes }.records(scratch);
+            let Ok(records) = records.and_then(Iterator::collect::<Result<Vec<_>, _>>) else {
+                *damaged_bytes += batch.bytes.len() as u64;
+                continue;
+            };
+            let (entry, deleted) = (&self.entries[batch.entry_index], 0..self.deleted_ends[batch.entry_index]);
+            let skip = self.skip(entry, &batch.header, &batch.places).map_err(|error| failure(entry, error))?;
+            let state = self.transactions.state(&batch.header).map_err(|error| failure(entry, error))?;
+            all.extend(records.into_iter().map(|record| {
+                let skip = deleted.contains(&record.offset.0).then_some(Skip::BelowLogStart).or(skip);
+                Candidate { batch, record, state, skip }
+            }));
+        }
+        // The first copy of a record decides. The reasons that sort last need not apply to another entry's copy.
+        let rank = |skip| match skip {
+            Some(Skip::Present | Skip::Compacted | Skip::Aborted) => 0,
+            None => 1,
+            Some(_) => 2,
+        };
+        let identity =
+            |Candidate { record, .. }: &Candidate<'b>| (record.offset, record.timestamp, record.key, record.value);
+        all.sort_by_key(|copy| (identity(copy), rank(copy.skip), copy.state == Some(TxnState::Undecided)));
+        for same in all.chunk_by_mut(|a, b| identity(a) == identity(b)) {
+            same[1..].iter_mut().for_each(|copy| copy.skip = Some(Skip::Duplicate));
+        }
+        Ok(all)
+    }
+
+    fn skip(&mut self, entry: &EntryInfo, header: &BatchHeader, places: &[i64]) -> io::Result<Option<Skip>> {
         let failed = |error| io::Error::other(format!("the partition cannot be read (see --include-present): {error}"));
         let is_damaged = entry.reason == Reason::Damaged.name();
         let in_log = match &mut self.live {
@@ -80,13 +132,6 @@ impl BatchFilter<'_> {
             None => None,
         };
         let in_log = in_log.filter(|skip| *skip != Skip::Compacted || !self.includes_compacted);
-        // Another entry may have such a batch for another reason.
-        if in_log == Some(Skip::Expired) {
-            return Ok(in_log);
-        }
-        if !self.visited.insert(batch_id(header)) {
-            return Ok(Some(Skip::Duplicate));
-        }
         if in_log.is_some() {
             return Ok(in_log);
         }
@@ -166,11 +211,12 @@ pub fn fate(
 
 struct Replay<'a> {
     target: &'a str,
-    /// `None` in a dry run.
-    producer: Option<Producer>,
+    writer: Writer<'a>,
+    is_dry_run: bool,
+    is_compacted: bool,
+    index: ReplayIndex,
     keeps_partitions: bool,
     history: &'a MirrorHistory,
-    written: u64,
     /// Retention is about to delete the records with an earlier timestamp.
     expiry_ms: Option<i64>,
     expiring: u64,
@@ -195,6 +241,13 @@ pub fn run(
         client.refresh("metadata", Topics::Named(&[source, target]), false).map_err(|error| error.to_string())?;
     }
     let history = MirrorHistory::read(&mut local, other.as_mut(), entries, terminal);
+    let entries = &history.select(parsed, &local, entries, terminal)?;
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let is_after_failover = entries.iter().any(|entry| history.precedes_promotion(&local, entry));
+    let is_repeatable = other.is_some() || (is_after_failover && source == target);
+    let is_compacted = super::target::has_compacted_entries(&mut local, entries);
     let is_original = source == target && (other.is_none() || history.follows_target);
     let of_source = shape(&local, source);
     let client = other.as_mut().unwrap_or(&mut local);
@@ -206,32 +259,37 @@ pub fn run(
     if !is_original {
         super::target::prepare(client, of_source, target, parsed, terminal)?;
     }
-    let producer = Producer::new(client.settings.clone(), config(&props)?);
     let mut replay = Replay {
         target,
-        producer: (!parsed.has("dry-run")).then_some(producer),
+        writer: Writer::new(target, client.settings.clone(), &props)?,
+        is_dry_run: parsed.has("dry-run"),
+        is_compacted,
+        index: ReplayIndex::default(),
         keeps_partitions: shape(client, target).zip(of_source).is_some_and(|(target, source)| target.0 == source.0),
         history: &history,
-        written: 0,
         expiry_ms,
         expiring: 0,
         skipped: BTreeMap::new(),
         damaged_bytes: 0,
     };
+    if is_repeatable && exists && !parsed.has("include-present") {
+        let cuts =
+            (is_original && entries.iter().all(|entry| history.cut_of(entry).is_some())).then_some(&history.cuts);
+        replay.index = ReplayIndex::read(client, target, entries, cuts, replay.keeps_partitions)
+            .map_err(|why| format!("the search for earlier replays has failed (see --include-present): {why}"))?;
+        if parsed.has("include-uncertain") {
+            replay.index.cleaned_partitions.clear();
+        } else if !replay.index.cleaned_partitions.is_subset(&replay.index.replayed_partitions) {
+            terminal.error(format_args!("Warning: compaction or retention has removed records of {target}. If an earlier replay wrote them, this one repeats them."));
+        }
+    }
     // A copy may not have caught up, so its source says which records exist.
     let mut client = other.filter(|_| history.follows_target).unwrap_or(local);
-    let result = by_partition(entries).try_for_each(|entries| replay.partition(parsed, &mut client, brokers, entries));
-    replay.producer.iter_mut().for_each(Producer::flush);
-    let flushed = replay.collect_acks().map_err(|error| error.to_string());
+    let result =
+        by_partition(entries).try_for_each(|entries| replay.partition(parsed, &mut client, brokers, entries, terminal));
+    let flushed = replay.writer.flush(terminal);
     replay.report(terminal);
-    result.and(flushed)?;
-    match replay.expiring {
-        0 => Ok(()),
-        expiring => Err(format!(
-            "retention.ms of {target} lets the brokers delete {} at once or soon. Replay to a new topic before you purge the entries",
-            count(expiring, "record", "records")
-        )),
-    }
+    result.and(flushed).and(replay.check_complete(is_after_failover))
 }
 
 /// Entries of two reasons are copies of committed segments, whose values the cleaner may have dropped since.
@@ -253,19 +311,6 @@ fn check_not_compacted(client: &mut Client, topic: &str, entries: &[EntryInfo]) 
     ))
 }
 
-fn config(props: &Props) -> Result<Config, String> {
-    let config = producer_config(props)?;
-    // A broker has accepted each record once, so only the target topic limits its size. The operator purges the entries
-    // on the strength of the report, so it counts only records that all in-sync replicas have.
-    Ok(Config {
-        acks: -1,
-        ignores_keys: false,
-        transactional_id: None,
-        request_bytes_max: config.buffer_bytes_max,
-        ..config
-    })
-}
-
 impl Replay<'_> {
     fn partition(
         &mut self,
@@ -273,6 +318,7 @@ impl Replay<'_> {
         client: &mut Client,
         brokers: &Brokers,
         entries: &[EntryInfo],
+        terminal: &mut Terminal<'_>,
     ) -> Result<(), String> {
         let EntryInfo { topic, partition, .. } = &entries[0];
         let live = LivePartition::open(client, topic, *partition)?;
@@ -284,109 +330,75 @@ impl Replay<'_> {
         let deleted_ends = deleted_ends(entries, live.as_ref(), self.history);
         let open_file = |entry: &EntryInfo| brokers.open(entry);
         let mut filter = BatchFilter {
-            transactions: Transactions::new(entries, &open_file),
+            entries,
+            deleted_ends,
+            transactions: Transactions::new(entries, &open_file, self.is_compacted),
             live: live.filter(|_| !parsed.has("include-present")),
             includes_undecided: parsed.has("include-undecided"),
             includes_compacted: parsed.has("overwrite-keys") || self.target != topic,
             cut: self.history.cuts.get(partition),
-            visited: BTreeSet::new(),
         };
-        entries.iter().zip(deleted_ends).try_for_each(|(entry, deleted_end)| {
-            self.entry(entry, brokers, deleted_end, &mut filter).map_err(|error| failure(entry, error))
-        })
-    }
-
-    fn entry(
-        &mut self,
-        entry: &EntryInfo,
-        brokers: &Brokers,
-        log_start: i64,
-        filter: &mut BatchFilter<'_>,
-    ) -> io::Result<()> {
-        let (mut reader, mut scratch) = (EntryReader::new(brokers.open(entry), entry), Scratch::default());
-        let mut previous_end = None;
-        while let (following, Some(piece)) = (reader.following_offset()?, reader.next_piece()?) {
-            let before = match &piece {
-                Piece::Batch(batch) => previous_end.replace(batch.header.next_offset()),
-                Piece::Damage { .. } => None,
-            };
-            let batch = match piece {
-                Piece::Batch(batch) if batch.header.is_control() => continue,
-                Piece::Batch(batch) => batch,
-                Piece::Damage { len, .. } => {
-                    self.damaged_bytes += len;
-                    continue;
-                }
-            };
-            let Ok(records) = batch.records(&mut scratch).and_then(Iterator::collect::<Result<Vec<_>, _>>) else {
-                self.damaged_bytes += batch.bytes.len() as u64;
-                continue;
-            };
-            let places = possible_places(&batch.header, before, following);
-            let (skip, state) =
-                (filter.skip(entry, &batch.header, &places)?, filter.transactions.state(&batch.header)?);
-            for record in records {
-                match (0..log_start).contains(&record.offset.0).then_some(Skip::BelowLogStart).or(skip) {
-                    Some(skip) => *self.skipped.entry(skip).or_default() += 1,
-                    None => self.send(entry, &batch.header, &record, state)?,
-                }
+        let (mut merge, mut scratches) = (Merge::new(entries, &open_file), Vec::new());
+        while let Some(copies) = merge.next_copies()? {
+            for candidate in filter.records(&copies, &mut scratches, &mut self.damaged_bytes)? {
+                self.record(&entries[candidate.batch.entry_index], candidate, terminal)?;
             }
-            self.collect_acks()?;
         }
+        self.damaged_bytes += merge.damaged_bytes;
         Ok(())
     }
 
-    fn send(
+    fn record(
         &mut self,
         entry: &EntryInfo,
-        batch: &BatchHeader,
-        record: &Record<'_>,
-        state: Option<TxnState>,
-    ) -> io::Result<()> {
-        self.expiring += u64::from(self.expiry_ms.is_some_and(|expiry_ms| (0..expiry_ms).contains(&record.timestamp)));
-        let Some(producer) = &mut self.producer else {
-            self.written += 1;
+        candidate: Candidate<'_>,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), String> {
+        let Candidate { batch: BatchCopy { header, .. }, record, state, skip } = candidate;
+        let origin =
+            Origin { partition: entry.partition, offset: record.offset.0, epoch: header.partition_leader_epoch.0 };
+        if let Some(skip) = skip.or_else(|| self.index.skip(origin, &record)) {
+            *self.skipped.entry(skip).or_default() += 1;
             return Ok(());
-        };
-        let mut origin = vec![
-            ("zwirn.quarantine.topic", entry.topic.clone()),
-            ("zwirn.quarantine.partition", entry.partition.to_string()),
-            ("zwirn.quarantine.offset", record.offset.to_string()),
-            ("zwirn.quarantine.epoch", batch.partition_leader_epoch.to_string()),
-            ("zwirn.quarantine.reason", entry.reason.clone()),
-        ];
-        origin.extend(state.map(|state| ("zwirn.quarantine.transaction", state.name().to_owned())));
-        let mut headers: Vec<(&[u8], Option<&[u8]>)> = record.headers.clone().collect();
-        headers.extend(origin.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))));
-        let result = producer.send(&producer::Record {
-            topic: self.target,
+        }
+        self.expiring += u64::from(self.expiry_ms.is_some_and(|expiry_ms| (0..expiry_ms).contains(&record.timestamp)));
+        if self.is_dry_run {
+            self.writer.written += 1;
+            return Ok(());
+        }
+        let mut added = origin.headers(&entry.topic);
+        added.push(("zwirn.quarantine.reason", entry.reason.clone()));
+        added.extend(state.map(|state| ("zwirn.quarantine.transaction", state.name().to_owned())));
+        let own = record.headers.map(|(key, value)| (key.to_vec(), value.map(Vec::from)));
+        let pending = PendingRecord {
+            origin,
             partition: self.keeps_partitions.then_some(entry.partition),
-            key: record.key,
-            value: record.value,
-            headers: &headers,
+            key: record.key.map(Vec::from),
+            value: record.value.map(Vec::from),
+            headers: own.chain(added.into_iter().map(|(key, value)| (key.into(), Some(value.into())))).collect(),
             timestamp_ms: if record.timestamp < 0 { wall_ms() } else { record.timestamp },
-            tag: record.offset.0 as u64,
-        });
-        result.map_err(|error| self.write_failure(record.offset.0, &error))
+            compression: header.compression().unwrap_or(Compression::None),
+        };
+        self.writer.send(pending, terminal)
     }
 
-    /// Counts the acknowledged records, and returns the first failure.
-    fn collect_acks(&mut self) -> io::Result<()> {
-        let Some(producer) = &mut self.producer else { return Ok(()) };
-        producer.poll(Duration::ZERO);
-        let outcomes = producer.outcomes();
-        self.written += outcomes.iter().filter(|outcome| outcome.result.is_ok()).count() as u64;
-        let failed = outcomes.into_iter().find_map(|outcome| Some((outcome.tag as i64, outcome.result.err()?)));
-        failed.map_or(Ok(()), |(offset, error)| Err(self.write_failure(offset, &error)))
-    }
-
-    fn write_failure(&self, offset: i64, error: &ClientError) -> io::Error {
-        io::Error::other(format!("the record from offset {offset} cannot be written to {}: {error}", self.target))
+    /// Fails if a purge of the entries could lose records.
+    fn check_complete(&self, is_after_failover: bool) -> Result<(), String> {
+        let (target, records) = (self.target, |n: u64| (n > 0).then(|| count(n, "record", "records")));
+        let skipped = |skip| records(*self.skipped.get(&skip)?);
+        let problems = [
+        records(self.writer.refused).map(|n| format!("{target} has refused {n}")),
+        skipped(Skip::Undecided).filter(|_| is_after_failover).map(|n| format!("the replay has left out {n} that the old source may have committed (see --include-undecided)")),
+        skipped(Skip::Uncertain).map(|n| format!("{target} lacks {n}: pass --include-uncertain if the earlier replay was incomplete")),
+        records(self.expiring).map(|n| format!("retention.ms of {target} lets the brokers delete {n} at once or soon. Replay to a new topic before you purge the entries")),
+    ];
+        let problems = Vec::from_iter(problems.into_iter().flatten());
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 
     fn report(&self, terminal: &mut Terminal<'_>) {
-        let verb = if self.producer.is_some() { "Replayed" } else { "Would replay" };
-        terminal.line(format_args!("{verb} {} to {}.", count(self.written, "record", "records"), self.target));
+        let verb = if self.is_dry_run { "Would replay" } else { "Replayed" };
+        terminal.line(format_args!("{verb} {} to {}.", count(self.writer.written, "record", "records"), self.target));
         for (skip, n) in &self.skipped {
             terminal.line(format_args!("Skipped {} {}.", count(*n, "record", "records"), skip.text()));
         }

@@ -7,14 +7,15 @@ use chronicle::quarantine::EntryInfo;
 use protocol::records::{Batch, BatchHeader, ControlRecordType, Scratch};
 use protocol::{LeaderEpoch, Offset};
 use storage::FileRef;
+use storage::quarantine::Reason;
 use storage::scan::{OffsetChain, Scanner};
 
-use super::is_expired_by_leader;
+use super::{is_expired_by_leader, is_lost_by_leader};
 
-/// The base offset, leader epoch and checksum, which are equal on all replicas that hold a batch.
-pub type BatchId = (Offset, LeaderEpoch, u32);
+/// The base offset, leader epoch and checksum. A cleaner can change the checksum on one replica.
+type BatchId = (Offset, LeaderEpoch, u32);
 
-pub fn batch_id(header: &BatchHeader) -> BatchId {
+fn batch_id(header: &BatchHeader) -> BatchId {
     (header.base_offset, header.partition_leader_epoch, header.crc)
 }
 
@@ -37,10 +38,10 @@ impl EntryReader {
         EntryReader { scanner: Scanner::new(file, entry.bytes), chain, position: 0, end: entry.bytes }
     }
 
-    /// The base offset in the header behind the next piece, if that piece is a batch.
-    pub fn following_offset(&mut self) -> io::Result<Option<Offset>> {
+    /// The header behind the next piece, if that piece is a batch.
+    pub fn following_header(&mut self) -> io::Result<Option<BatchHeader>> {
         let Some(next) = self.scanner.header_at(self.position)? else { return Ok(None) };
-        Ok(self.scanner.header_at(self.position + next.size() as u64)?.map(|header| header.base_offset))
+        self.scanner.header_at(self.position + next.size() as u64)
     }
 
     pub fn next_piece(&mut self) -> io::Result<Option<Piece<'_>>> {
@@ -81,12 +82,13 @@ impl TxnState {
 pub struct Transactions<'a> {
     entries: &'a [EntryInfo],
     open_file: &'a dyn Fn(&EntryInfo) -> FileRef,
+    is_compacted: bool,
     outcomes: Option<BTreeMap<BatchId, TxnState>>,
 }
 
 impl<'a> Transactions<'a> {
-    pub fn new(entries: &'a [EntryInfo], open_file: &'a dyn Fn(&EntryInfo) -> FileRef) -> Self {
-        Transactions { entries, open_file, outcomes: None }
+    pub fn new(entries: &'a [EntryInfo], open_file: &'a dyn Fn(&EntryInfo) -> FileRef, is_compacted: bool) -> Self {
+        Transactions { entries, open_file, is_compacted, outcomes: None }
     }
 
     /// Returns `None` for a batch that is not transactional.
@@ -102,7 +104,8 @@ impl<'a> Transactions<'a> {
     }
 
     /// A marker decides only the batches that precede it in an unbroken piece of one log. Damage or a gap may hide an
-    /// abort marker, and the next commit marker would then belong to a later transaction.
+    /// abort marker, and the next commit marker would then belong to a later transaction. A cleaner's gap hides none, because
+    /// the cleaner keeps a marker as long as any record of its transaction.
     fn find_outcomes(&self) -> io::Result<BTreeMap<BatchId, TxnState>> {
         let mut entries: Vec<&EntryInfo> = self.entries.iter().collect();
         // One truncation makes an entry for each segment, and their times are one millisecond apart. The entries that a leader has
@@ -117,6 +120,8 @@ impl<'a> Transactions<'a> {
             {
                 open.clear();
             }
+            // Only a cleaner leaves a gap within an intact segment. A gap before it can also be a lost segment.
+            let mut allows_gap = self.is_compacted && is_lost_by_leader(entry);
             let mut reader = EntryReader::new((self.open_file)(entry), entry);
             while let Some(piece) = reader.next_piece()? {
                 let Piece::Batch(batch) = piece else {
@@ -124,9 +129,10 @@ impl<'a> Transactions<'a> {
                     continue;
                 };
                 let header = &batch.header;
-                if expected.replace(header.next_offset()) != Some(header.base_offset) {
+                if expected.replace(header.next_offset()) != Some(header.base_offset) && !allows_gap {
                     open.clear();
                 }
+                allows_gap = entry.reason != Reason::Damaged.name();
                 if header.is_control() {
                     let batches = open.remove(&header.producer_id).unwrap_or_default();
                     if let Some(state) = marker(&batch, &mut scratch) {

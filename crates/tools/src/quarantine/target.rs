@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use chronicle::quarantine::EntryInfo;
 use protocol::error::ErrorCode;
 
 use super::output::count;
@@ -42,6 +43,15 @@ pub fn replica_settings(client: &mut Client, topic: &str) -> Vec<Vec<ConfigDescr
         Ok(all) if !all.is_empty() => all.into_iter().map(|(_, settings)| settings).collect(),
         _ => vec![Vec::new()],
     }
+}
+
+/// Whether there are `lost-by-leader` entries and their topic is known to be compacted.
+pub fn has_compacted_entries(client: &mut Client, entries: &[EntryInfo]) -> bool {
+    let compacts = |config: &ConfigDescription| {
+        config.name == "cleanup.policy" && config.value.as_ref().is_some_and(|policy| policy.contains("compact"))
+    };
+    entries.iter().any(super::is_lost_by_leader)
+        && replica_settings(client, &entries[0].topic).iter().flatten().any(compacts)
 }
 
 /// Returns a topic's number of partitions, and their lowest number of replicas.

@@ -6,6 +6,8 @@ use protocol::{LeaderEpoch, Offset};
 use storage::mem::MemDisk;
 use storage::{Disk, FileRef, OpenMode};
 
+use super::merge::Merge;
+use super::origin::{Origin, ReplayIndex};
 use super::replay::{BatchFilter, Skip, fate, possible_places};
 use super::salvage::{EntryReader, Piece};
 use super::*;
@@ -37,13 +39,21 @@ fn damaged(mut batch: Vec<u8>) -> Vec<u8> {
 struct Fixture {
     disk: MemDisk,
     entries: Vec<EntryInfo>,
+    is_compacted: bool,
 }
 
 impl Fixture {
     fn with(mut self, broker: i32, time_ms: i64, batches: &[Vec<u8>]) -> Self {
         let (id, bytes) = (self.entries.len() as i64, batches.concat());
         self.disk.put(format!("/q/{id}"), &bytes);
-        self.entries.push(EntryInfo { id, broker, time_ms, bytes: bytes.len() as u64, ..Default::default() });
+        self.entries.push(EntryInfo {
+            id,
+            broker,
+            time_ms,
+            first_epoch: -1,
+            bytes: bytes.len() as u64,
+            ..Default::default()
+        });
         self
     }
 
@@ -51,29 +61,30 @@ impl Fixture {
         self.disk.open(Path::new(&format!("/q/{}", entry.id)), OpenMode::Read).unwrap()
     }
 
-    /// Returns, for each data batch, the reason why replay skips it.
     fn skips(&self, includes_undecided: bool) -> Vec<Option<Skip>> {
+        self.replay(includes_undecided).into_iter().map(|(_, skip)| skip).collect()
+    }
+
+    fn written(&self) -> Vec<i64> {
+        self.replay(false).into_iter().filter(|(_, skip)| skip.is_none()).map(|(offset, _)| offset).collect()
+    }
+
+    /// Returns each record's offset, and the reason why replay skips it.
+    fn replay(&self, includes_undecided: bool) -> Vec<(i64, Option<Skip>)> {
         let open = |entry: &EntryInfo| self.open(entry);
-        let transactions = Transactions::new(&self.entries, &open);
         let mut filter = BatchFilter {
-            transactions,
+            entries: &self.entries,
+            deleted_ends: vec![0; self.entries.len()],
+            transactions: Transactions::new(&self.entries, &open, self.is_compacted),
             live: None,
             includes_undecided,
             includes_compacted: false,
             cut: None,
-            visited: Default::default(),
         };
-        let mut skips = Vec::new();
-        for entry in &self.entries {
-            let mut reader = EntryReader::new(open(entry), entry);
-            while let Some(piece) = reader.next_piece().unwrap() {
-                match piece {
-                    Piece::Batch(batch) if !batch.header.is_control() => {
-                        skips.push(filter.skip(entry, &batch.header, &[]).unwrap())
-                    }
-                    _ => {}
-                }
-            }
+        let (mut merge, mut scratches, mut skips) = (Merge::new(&self.entries, &open), Vec::new(), Vec::new());
+        while let Some(copies) = merge.next_copies().unwrap() {
+            let records = filter.records(&copies, &mut scratches, &mut 0).unwrap();
+            skips.extend(records.iter().map(|copy| (copy.record.offset.0, copy.skip)));
         }
         skips
     }
@@ -85,7 +96,7 @@ fn show_salvages_behind_damage_and_prints_only_text() {
     let batches = [data(0, false, b"deleted"), damaged(data(1, false, b"x")), data(2, false, hostile), vec![1; 9]];
     let fixture = Fixture::default().with(1, 0, &batches);
     let (entry, open, mut out) = (&fixture.entries[0], |entry: &EntryInfo| fixture.open(entry), Vec::new());
-    output::show(entry, open(entry), 1, &mut Transactions::new(&fixture.entries, &open), &mut out).unwrap();
+    output::show(entry, open(entry), 1, &mut Transactions::new(&fixture.entries, &open, false), &mut out).unwrap();
     let out = String::from_utf8(out).unwrap();
     let lines: Vec<&str> = out.lines().collect();
     assert_eq!(lines[1], format!("# Skipped {} damaged bytes at position {}.", batches[1].len(), batches[0].len()));
@@ -160,19 +171,29 @@ fn a_mirrors_cut_decides_about_batches_that_the_log_no_longer_shows() {
     let (offset, aborted) = (Offset(9), vec![OpenTransaction { producer_id: 7, first_offset: Offset(5) }]);
     let cut = Cut {
         offset,
-        promotion_epoch: LeaderEpoch(9),
+        promotion_epoch: LeaderEpoch(300_000),
         source_end: offset,
         is_complete: true,
         aborted_count: 2,
         aborted,
+        time_ms: 9_000_000,
+        deleted_end: Offset(4),
     };
     let was_copied = |offset, found| failback::was_copied(&header(offset), &cut, found);
     assert!(was_copied(8, None) && was_copied(3, Some(header(6))) && !was_copied(9, None));
     assert!(!was_copied(3, Some(BatchHeader { crc: 0, ..header(3) })), "the old source has used the offset again");
     let batches = [header(4), header(5), BatchHeader { producer_id: 8, ..header(6) }];
     assert_eq!(batches.map(|header| failback::was_aborted(&header, &cut)), [Some(false), Some(true), None]);
-    let entry = EntryInfo { reason: "lost-by-leader".to_owned(), log_start: 50, ..Default::default() };
-    assert_eq!(deleted_ends(&[entry], None, &MirrorHistory { is_mirrored: true, ..Default::default() }), [0]);
+    let entry = |(last_epoch, time_ms)| EntryInfo {
+        reason: "lost-by-leader".to_owned(),
+        log_start: 50,
+        last_epoch,
+        time_ms,
+        ..Default::default()
+    };
+    let entries = [(200_002, 8_900_000), (0, 9_000_000), (200_002, 0), (300_000, 9_000_000)].map(entry);
+    let history = MirrorHistory { is_mirrored: true, cuts: [(0, cut)].into(), ..Default::default() };
+    assert_eq!(deleted_ends(&entries, None, &history), [4, 0, 0, 0], "only the first entry is of this failback");
 }
 
 #[test]
@@ -205,4 +226,43 @@ fn replay_takes_only_the_same_batch_for_present() {
             "the offsets were used again"
         );
     }
+}
+
+#[test]
+fn replay_merges_entries_that_were_cleaned_differently() {
+    let one = |offset| data(offset, false, b"");
+    let mut pair = BatchBuilder::new(BatchSpec { base_offset: Offset(2), ..Default::default() });
+    pair.append(0, None, Some(b"".as_slice()), &[]);
+    pair.append(0, None, None, &[]);
+    let fixture = Fixture::default().with(1, 0, &[one(0), one(2), one(4)]).with(2, 0, &[one(1), pair.build(), one(4)]);
+    assert_eq!(fixture.written(), [0, 1, 2, 3, 4]);
+    let raised = Fixture::default().with(1, 0, &[0, 129, 2, 3].map(one)).with(2, 0, &[0, 2, 3].map(one));
+    assert_eq!(raised.written(), [0, 129, 2, 3]);
+}
+
+#[test]
+fn a_cleaners_gap_hides_no_marker() {
+    let mut fixture = Fixture::default().with(1, 0, &[txn(0), marker(6, true), txn(7)]).with(1, 1, &[marker(11, true)]);
+    for (reason, is_compacted, written) in
+        [("damaged", true, &[][..]), ("lost-by-leader", false, &[0i64]), ("lost-by-leader", true, &[0, 7])]
+    {
+        fixture.entries.iter_mut().for_each(|entry| entry.reason = reason.to_owned());
+        fixture.is_compacted = is_compacted;
+        assert_eq!(fixture.written(), written);
+    }
+}
+
+#[test]
+fn a_replayed_record_is_recognized_by_each_of_its_origins() {
+    let origins = [1, 2, 3].map(|offset| Origin { partition: 0, offset, epoch: 0 });
+    let added = [origins[0].headers("t"), origins[1].headers("t"), origins[2].headers("other")].concat();
+    let headers = Vec::from_iter(added.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))));
+    let mut builder = BatchBuilder::new(BatchSpec::default());
+    builder.append(0, None, None, &headers);
+    let (bytes, mut scratch, mut index) = (builder.build(), Default::default(), ReplayIndex::default());
+    let record = Batch::parse(&bytes).unwrap().records(&mut scratch).unwrap().next().unwrap().unwrap();
+    index.insert(&record, &[EntryInfo { topic: "t".to_owned(), last_offset: 3, ..Default::default() }]);
+    assert_eq!(origins.map(|origin| index.skip(origin, &record)), [Some(Skip::Replayed), Some(Skip::Replayed), None]);
+    index.cleaned_partitions.insert(0);
+    assert_eq!(index.skip(origins[2], &record), Some(Skip::Uncertain));
 }
