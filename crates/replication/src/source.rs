@@ -182,7 +182,12 @@ impl Partition {
         let (asked, end, config) = (self.upstream_position().offset, self.log.end_offset(), self.log.config());
         let Role::Leader(leader) = &mut self.role else { return Ok(&[]) };
         let Some(source) = &mut leader.source else { return Ok(&[]) };
-        source.last_answer = Some((source_end, now.mono_ms));
+        // The records that have come since a response which left some behind may be as old as that response.
+        if let Some((known_end, ms)) = source.last_answer.replace((source_end, now.mono_ms))
+            && known_end > end
+        {
+            source.lag.interrupt(ms);
+        }
         let mut rest = records;
         if let Some(ours) = &source.unconfirmed {
             let Some(first) = Batches::new(records).next().filter(|_| asked < end) else { return Ok(&[]) };

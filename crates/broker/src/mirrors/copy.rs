@@ -31,6 +31,9 @@ pub(super) const IDLE_MS: i64 = 1_000;
 const FAULT_RETRY_MS: i64 = 3_000;
 /// The operator's consent to a recovery expires after this time.
 const CONSENT_MS: i64 = 60_000;
+/// A shorter lag may be only a fetch that waits for records.
+const STORED_LAG_MS_MIN: i64 = 3_000;
+const STORED_LAG_STEP_MS: i64 = 60_000;
 const UNREACHABLE: Fault = Fault::Transient("the source's leader cannot be reached at its advertised address");
 
 enum Phase {
@@ -79,7 +82,8 @@ impl PartitionCopy {
         // An old source has missed everything since the failover, whatever it has appended itself.
         let cut =
             world.image.mirrors.cuts.get(&partition.key).filter(|cut| log.latest_epoch() < Some(cut.promotion_epoch));
-        let complete_ms = cut.map(|cut| cut.time_ms).or(log.modified_ms());
+        let stored_ms = world.image.mirrors.behind_since_ms.get(&partition.key).copied();
+        let complete_ms = stored_ms.or(cut.map(|cut| cut.time_ms)).or(log.modified_ms());
         let idle_ms = complete_ms.map_or(0, |ms| now.wall_ms.saturating_sub(ms).max(0));
         PartitionCopy {
             key: partition.key,
@@ -102,6 +106,22 @@ impl PartitionCopy {
     /// The source's last known high watermark, or −1.
     pub fn source_end(&self) -> Offset {
         self.source_end
+    }
+
+    /// A successor has to know for how long a compacted copy has been behind, or it could overlook missed tombstones. Returns the
+    /// wall-clock time that the controller should store instead of its present one.
+    pub fn lag_to_store(&self, log: &Log, world: &World<'_>) -> Option<Option<i64>> {
+        let (lag_ms, limit_ms) = (self.lag.lag_ms(log.end_offset(), world.now), log.config().delete_retention_ms / 4);
+        let is_behind = log.config().compact && lag_ms > limit_ms.max(STORED_LAG_MS_MIN);
+        let wanted = (is_behind || self.fault == Some(Fault::MissedTombstones))
+            .then(|| world.now.wall_ms.saturating_sub(lag_ms));
+        let is_current = match (wanted, world.image.mirrors.behind_since_ms.get(&self.key)) {
+            (Some(wanted_ms), Some(stored_ms)) => {
+                wanted_ms.saturating_sub(*stored_ms) < limit_ms.max(STORED_LAG_STEP_MS)
+            }
+            (wanted, stored) => wanted.is_none() && stored.is_none(),
+        };
+        (!is_current).then_some(wanted)
     }
 
     /// The partition recovers only if the next attempt meets the same fault.

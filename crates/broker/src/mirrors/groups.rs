@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::task::Poll;
 
 use coordinator::OFFSETS_TOPIC;
-use metadata::mirror::{MirrorReport, PartitionState, Query, Report, TopicState};
-use protocol::messages::{ListGroupsRequest, ListGroupsResponse};
+use metadata::mirror::{MirrorReport, PartitionState, TopicState};
+use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, ListGroupsRequest, ListGroupsResponse};
 use protocol::wire::Uuid;
+use security::acl::Operation;
 
 use super::Outcome;
 use super::offsets::{Group, GroupOffset, Offsets};
@@ -29,6 +30,7 @@ struct Difference {
 
 /// The entries of a phase belong to its responses, in the same order.
 enum Phase {
+    /// A further response has the user's rights on the source.
     Listing(Vec<Target>),
     /// Each group has the source's response, and then the local one.
     Reading(Vec<Group>),
@@ -54,6 +56,16 @@ fn copied_topic(name: &str, cx: &Context<'_>) -> Option<Uuid> {
     (topic.mirror == cx.mirror && topic.state == TopicState::Mirroring).then_some(id)
 }
 
+/// The source silently leaves out groups unless the user may describe the cluster. Some services do not tell a user's rights.
+fn check_rights(slot: &ResponseSlot) -> Result<(), String> {
+    match slot.decode::<DescribeClusterResponse<'_>>().map(|response| response.cluster_authorized_operations) {
+        Ok(rights @ 0..) if rights & 1 << Operation::Describe as i32 == 0 => {
+            Err("the source may hide groups; the mirror's user needs Describe on the cluster, unless groups.include is empty".to_owned())
+        }
+        _ => Ok(()),
+    }
+}
+
 fn has_offset(offsets: &Offsets, topic: &str, partition: i32, wanted: &GroupOffset) -> bool {
     let found = offsets.get(topic).and_then(|partitions| partitions.get(&partition));
     found.is_some_and(|found| (found.offset, &found.metadata) == (wanted.offset, &wanted.metadata))
@@ -69,8 +81,10 @@ fn retain(offsets: &mut Offsets, mut keeps: impl FnMut(&str, i32, &mut GroupOffs
 impl GroupSync {
     pub fn begin(source: &SourceMetadata, cx: &mut Context<'_>) -> Self {
         let brokers = Vec::from_iter(source.brokers.values().cloned().map(Target::Source));
-        let responses =
+        let mut responses: Vec<_> =
             brokers.iter().map(|to| cx.ask(to.clone(), Outgoing::new(ListGroupsRequest::default()))).collect();
+        let rights = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
+        responses.push(cx.ask(brokers[0].clone(), Outgoing::new(rights)));
         GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None }
     }
 
@@ -81,6 +95,7 @@ impl GroupSync {
         let responses = std::mem::take(&mut self.responses);
         match std::mem::replace(&mut self.phase, Phase::Writing(Vec::new())) {
             Phase::Listing(brokers) => {
+                self.note(check_rights(&responses[brokers.len()]));
                 for (broker, slot) in brokers.iter().zip(&responses) {
                     let result = self.enqueue(broker, slot, cx);
                     self.note(result);
@@ -161,17 +176,14 @@ impl GroupSync {
             retain(&mut source, |topic, partition, offset| !has_offset(&local, topic, partition, offset));
             differences.extend((!source.is_empty()).then_some(Difference { group, source, local }));
         }
-        let query = Query { mirror: Some(cx.mirror.to_owned()), ..Default::default() };
-        for broker in cx.world.image.brokers.values().filter(|broker| !broker.fenced && !differences.is_empty()) {
-            self.responses.push(cx.ask(Target::Broker(broker.id), Outgoing::new(query.to_request())));
+        if !differences.is_empty() {
+            self.responses = cx.ask_for_reports();
         }
         self.phase = Phase::Bounding(differences);
     }
 
     fn write(&mut self, differences: Vec<Difference>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
-        let report =
-            Report::merge(responses.iter().map(ResponseSlot::report)).and_then(|mut all| all.mirrors.remove(cx.mirror));
-        let (report, mut groups) = (report.unwrap_or_default(), Vec::new());
+        let (report, mut groups) = (cx.merge_reports(responses), Vec::new());
         for Difference { group, mut source, local } in differences {
             retain(&mut source, |topic, partition, offset| {
                 let is_bounded =

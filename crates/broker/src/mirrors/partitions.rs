@@ -35,6 +35,7 @@ pub(super) struct LedPartitions {
     due_ms: BTreeMap<PartitionKey, i64>,
     epochs: BTreeMap<PartitionKey, LeaderEpoch>,
     cuts: BTreeMap<PartitionKey, CutReport>,
+    lags: BTreeMap<PartitionKey, Option<i64>>,
     command: Option<ResponseSlot>,
 }
 
@@ -102,7 +103,7 @@ impl LedPartitions {
             self.command = match (take_some(&mut self.cuts), self.epochs.is_empty()) {
                 (cuts, _) if !cuts.is_empty() => Some(cx.command(Action::RecordCuts(cuts))),
                 (_, false) => Some(cx.command(Action::RaiseEpochs(take_some(&mut self.epochs)))),
-                _ => None,
+                _ => (!self.lags.is_empty()).then(|| cx.command(Action::RecordLags(take_some(&mut self.lags)))),
             };
         }
         self.timers.first().map_or(i64::MAX, |(at_ms, _)| (now_ms + 1).max(*at_ms))
@@ -150,6 +151,9 @@ impl LedPartitions {
                 COMMAND_RETRY_MS
             }),
         };
+        if let (Task::Copy(copy), Some(partition)) = (&task, replicas.get(key)) {
+            self.lags.extend(copy.lag_to_store(partition.log(), cx.world).map(|since_ms| (key, since_ms)));
+        }
         self.tasks.insert(key, (epoch, task));
         Some(wait_ms)
     }

@@ -10,12 +10,15 @@ use metadata::mirror::{MirrorReport, MirrorSettings, PartitionReport, PartitionS
 use protocol::{LeaderEpoch, PartitionKey};
 use replication::{Access, Partition};
 
+use super::fault::Fault;
 use super::{Mirror, Mirrors, promotion};
 use crate::replicas::Replicas;
 use crate::world::World;
 
 /// The lag is unknown once the source's last answer is older than this.
 const FRESH_MS: i64 = 5_000;
+const DAMAGED: &str =
+    "the copy is damaged; if no replica repairs it, replay its quarantine and delete it here to copy it again";
 /// One answer for `zwirn why` has this many of the most serious conditions.
 const CONDITIONS_MAX: usize = 1_000;
 
@@ -164,7 +167,7 @@ fn fill(
     let is_paused =
         world.image.mirrors.topics.get(&key.topic_id).is_some_and(|topic| topic.state == TopicState::Paused);
     let fault = mirror.and_then(|mirror| mirror.partitions.fault(key));
-    let explain = |fault: &super::fault::Fault| fault.explain(key, world.image);
+    let explain = |fault: &Fault| fault.explain(key, world.image);
     (report.state, report.problem) = match (partition.access(), answer.zip(partition.source())) {
         (Access::Writable, _) => (PartitionState::Stopped, None),
         (Access::Fenced, _) => (PartitionState::Fenced, None),
@@ -174,11 +177,15 @@ fn fill(
             // A response of Apache Kafka can have records beyond its high watermark.
             report.source_offset = Some(end.max(report.log_end));
             report.lag_ms = Some(source.lag.lag_ms(high_watermark, world.now));
+            let is_damaged = log.damage().is_some()
+                || log.damaged_ranges().next().is_some()
+                || log.unreadable_segments().next().is_some();
             let problem = promotion::obstacle(&partition).filter(|_| partition.is_under_min_isr());
-            (PartitionState::Mirroring, problem.map(str::to_owned))
+            (PartitionState::Mirroring, problem.or(is_damaged.then_some(DAMAGED)).map(str::to_owned))
         }
         _ if let Some(fault) = fault.filter(|fault| !fault.is_transient()) => {
             report.is_recoverable = fault.is_recoverable();
+            report.diverges_at = if let Fault::Diverged(offset) = fault { Some(*offset) } else { None };
             (PartitionState::Failed, Some(explain(fault)))
         }
         _ => {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use metadata::mirror::{Action, Command, CommandResult, MirrorSettings, Report, Wire};
+use metadata::mirror::{Action, Command, CommandResult, MirrorReport, MirrorSettings, Query, Report, Wire};
 use protocol::NodeId;
 use protocol::codec::{Decode, decode_all};
 use protocol::error::ErrorCode;
@@ -74,6 +74,18 @@ impl Context<'_> {
         let slot = ResponseSlot::default();
         self.outcomes.push(Outcome::Ask(target, request, slot.clone()));
         slot
+    }
+
+    /// Asks all brokers of this cluster for their part of the mirror's report.
+    pub fn ask_for_reports(&mut self) -> Vec<ResponseSlot> {
+        let query = Query { mirror: Some(self.mirror.to_owned()), ..Default::default() };
+        let brokers = self.world.image.brokers.values().filter(|broker| !broker.fenced);
+        brokers.map(|broker| self.ask(Target::Broker(broker.id), Outgoing::new(query.to_request()))).collect()
+    }
+
+    pub fn merge_reports(&self, responses: &[ResponseSlot]) -> MirrorReport {
+        let merged = Report::merge(responses.iter().map(ResponseSlot::report));
+        merged.and_then(|mut all| all.mirrors.remove(self.mirror)).unwrap_or_default()
     }
 
     pub fn command(&mut self, action: Action) -> ResponseSlot {

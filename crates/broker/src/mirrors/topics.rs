@@ -6,7 +6,7 @@ use std::task::Poll;
 use metadata::ConfigResource;
 use metadata::config::ConfigSource;
 use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID};
-use metadata::mirror::{Action, Query, Report, SourceTopic, TopicState};
+use metadata::mirror::{Action, PartitionState, Query, Report, SourceTopic, TopicState};
 use protocol::LeaderEpoch;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -39,6 +39,8 @@ pub(super) struct TopicSync {
     response: ResponseSlot,
     queue: Vec<SourceTopic>,
     batch: Vec<SourceTopic>,
+    /// This cluster's reports, which [`Phase::Confirming`] also waits for.
+    reports: Vec<ResponseSlot>,
 }
 
 fn selected_topics(slot: &ResponseSlot, cx: &Context<'_>) -> Result<BTreeMap<String, SourceTopic>, String> {
@@ -88,11 +90,19 @@ fn lacks_partitions(topic: &SourceTopic, cx: &Context<'_>) -> bool {
 impl TopicSync {
     pub fn begin(source: Target, turn: Option<usize>, cx: &mut Context<'_>) -> Self {
         let response = cx.ask(source.clone(), metadata_request(None));
-        TopicSync { source, turn, phase: Phase::Listing, response, queue: Vec::new(), batch: Vec::new() }
+        TopicSync {
+            source,
+            turn,
+            phase: Phase::Listing,
+            response,
+            queue: Vec::new(),
+            batch: Vec::new(),
+            reports: Vec::new(),
+        }
     }
 
     pub fn poll(&mut self, previous: &Findings, findings: &mut Findings, cx: &mut Context<'_>) -> Progress {
-        if !self.response.is_filled() {
+        if !self.reports.iter().chain([&self.response]).all(ResponseSlot::is_filled) {
             return Poll::Pending;
         }
         let slot = std::mem::take(&mut self.response);
@@ -102,6 +112,7 @@ impl TopicSync {
             Phase::Confirming => {
                 let current = selected_topics(&slot, cx)?;
                 self.batch.retain(|topic| current.get(&topic.name).is_some_and(|now| now.source_id == topic.source_id));
+                self.hold_unconfirmed_settings(cx);
             }
             Phase::CheckingLoops => self.drop_loops(slot.report().unwrap_or_default(), findings, cx),
             Phase::Applying => {
@@ -115,6 +126,7 @@ impl TopicSync {
             _ if self.batch.is_empty() => (Phase::Describing, self.describe_next_batch(cx)),
             Phase::Describing => {
                 let names = self.batch.iter().map(|topic| topic.name.clone()).collect();
+                self.reports = cx.ask_for_reports();
                 (Phase::Confirming, cx.ask(self.source.clone(), metadata_request(Some(names))))
             }
             Phase::Confirming if self.batch.iter().any(|topic| cx.world.image.topic(&topic.name).is_none()) => {
@@ -153,6 +165,17 @@ impl TopicSync {
                     self.queue.push(topic)
                 }
                 _ => {}
+            }
+        }
+    }
+
+    /// A source that has not confirmed a copy's records may be a restored one, whose settings would delete what only the copy has.
+    fn hold_unconfirmed_settings(&mut self, cx: &Context<'_>) {
+        let report = cx.merge_reports(&std::mem::take(&mut self.reports));
+        for topic in self.batch.iter_mut().filter(|topic| cx.world.image.topic(&topic.name).is_some()) {
+            let partitions = report.topics.get(&topic.name).map(|copy| copy.partitions.values());
+            if !partitions.is_some_and(|mut all| all.all(|p| p.state == PartitionState::Mirroring)) {
+                topic.settings = cx.world.image.topic_configs(&topic.name).cloned().unwrap_or_default();
             }
         }
     }

@@ -112,7 +112,7 @@ impl Node {
     }
 
     fn apply_delta(&mut self, delta: &MetadataDelta, now: Now) {
-        if self.concerns_settings(delta) || delta.mirrors_changed {
+        if self.concerns_settings(delta) {
             self.follow_settings();
         }
         if delta.acls_changed && self.config.authorizer.is_some() {
@@ -158,7 +158,7 @@ impl Node {
 
     fn concerns_settings(&self, delta: &MetadataDelta) -> bool {
         let of_brokers = [ConfigResource::all_brokers(), settings::own_resource(&self.config)];
-        delta.everything || of_brokers.iter().any(|resource| delta.configs.contains(resource))
+        delta.everything || delta.mirrors_changed || of_brokers.iter().any(|resource| delta.configs.contains(resource))
     }
 
     /// Applies the dynamic settings that have been replayed so far, so that new replicas already use them.

@@ -134,6 +134,7 @@ impl Controller {
                 Some(value) => drop(after.insert(name.clone(), value.clone())),
                 None => drop(after.remove(&name)),
             }
+            self.check_not_mirrored(target, &name, value.as_deref())?;
             wanted.insert(name, value);
         }
         self.check_resource(target, &after, forwarded)?;
@@ -160,6 +161,22 @@ impl Controller {
             records.push(config_record(target, &name, value.as_deref()));
         }
         Ok(())
+    }
+
+    /// The mirror would undo the change, but a cleaner may have acted on it by then.
+    fn check_not_mirrored(&self, target: &ConfigResource, key: &str, value: Option<&str>) -> Result<(), ApiError> {
+        let topic = self.image.topic_ids.get(&target.name).filter(|_| target.kind == TOPIC);
+        match topic.filter(|id| self.image.mirrors.copies_setting(**id, key) && self.image.config(target, key) != value)
+        {
+            None => Ok(()),
+            Some(id) => {
+                let mirror = &self.image.mirrors.topics[id].mirror;
+                let why = format!(
+                    "The mirror {mirror} copies {key} from its source. Change it there, or list it in topic.properties.exclude."
+                );
+                Err(ApiError::new(ErrorCode::PolicyViolation, why))
+            }
+        }
     }
 
     /// KIP-1066: only the broker knows the paths of its directories. A request sent directly to the controller can

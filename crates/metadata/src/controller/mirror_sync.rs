@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::messages::create_acls_request::AclCreation;
 use protocol::messages::{MetadataRecord, RemoveAccessControlEntryRecord, TopicRecord};
+use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, PartitionKey};
-use security::acl::{Acl, Permission};
+use security::acl::{Acl, PatternType, Permission, ResourceType, WILDCARD};
 
 use super::acls::acl_of;
 use super::activation::config_record;
@@ -13,12 +14,28 @@ use super::mirrors::{EPOCH_MAX, MirrorChange};
 use super::placement::usable_brokers;
 use super::{ApiError, RECORDS_MAX_PER_OPERATION, Record, own};
 use crate::acls::record_of;
-use crate::image::ConfigResource;
+use crate::image::{ConfigResource, MetadataImage};
 use crate::mirror::settings::EFFECTIVE_SETTINGS;
 use crate::mirror::*;
 
 fn reason(error: ApiError) -> String {
     error.message.unwrap_or_else(|| error.error.name().to_owned())
+}
+
+fn names_one_topic(acl: &Acl) -> bool {
+    acl.pattern_type == PatternType::Literal as i8 && acl.resource_name != WILDCARD
+}
+
+/// The users' topics to which an ACL applies.
+fn topics_under<'a>(acl: &'a Acl, image: &'a MetadataImage) -> impl Iterator<Item = Uuid> {
+    let prefix = if acl.resource_name == WILDCARD { "" } else { &acl.resource_name };
+    let applies = move |name: &str| {
+        acl.resource_type == ResourceType::Topic as i8
+            && name.starts_with(prefix)
+            && (name == prefix || !names_one_topic(acl))
+    };
+    let topics = image.topic_ids.range(prefix.to_owned()..).take_while(move |(name, _)| applies(name));
+    topics.filter(|(name, _)| !crate::is_system_topic(name)).map(|(_, id)| *id)
 }
 
 impl MirrorChange<'_> {
@@ -95,7 +112,22 @@ impl MirrorChange<'_> {
         Ok(changed.into_iter().map(|key| config_record(&resource, key, new.get(key).map(String::as_str))).collect())
     }
 
-    /// It removes only ACLs that this mirror has created. It copies none if one is invalid here, because that may be a denial.
+    /// The grants on an old source's topics become the mirror's, so that a revocation on the new source reaches them. A grant that also
+    /// applies to a topic of this cluster's own stays local.
+    pub fn adopt_grants(&mut self, settings: &MirrorSettings) {
+        let image = self.image();
+        let is_of_copies = |acl| topics_under(acl, image).map(|id| self.copy(id).is_some()).min() == Some(true);
+        let grants = image
+            .acls
+            .iter()
+            .filter(|(id, acl)| acl.permission == Permission::Allow as i8 && !image.mirrors.acls.contains_key(id));
+        let adopted = grants.filter(|(_, acl)| settings.acls.contains(&acl.resource_name) && is_of_copies(acl));
+        for id in Vec::from_iter(adopted.map(|(id, _)| id)) {
+            self.write(vec![acl_record(id, Some(self.mirror))]);
+        }
+    }
+
+    /// It removes only ACLs that this mirror has created or adopted. It copies none if one is invalid here, because that may be a denial.
     pub fn sync_acls(&mut self, acls: &[SourceAcl], settings: &MirrorSettings) -> Result<(), String> {
         let convert = |acl: &SourceAcl| {
             let creation = AclCreation {
@@ -115,9 +147,15 @@ impl MirrorChange<'_> {
         let image = self.image();
         let is_ours = |id| image.mirrors.acls.get(&id).is_some_and(|owner| owner == self.mirror);
         let is_denial = |acl: &Acl| acl.permission == Permission::Deny as i8;
-        let outdated = image.acls.iter().filter(|(id, acl)| is_ours(*id) && !wanted.contains(*acl));
+        let is_stopped = |id| image.mirrors.topics.get(&id).is_some_and(|topic| topic.state == TopicState::Stopped);
+        // A topic that this cluster has taken over keeps its ACLs when the source's are cleaned up.
+        let is_needed =
+            |acl: &Acl| (is_denial(acl) || names_one_topic(acl)) && topics_under(acl, image).any(is_stopped);
+        let is_local = |acl: &Acl| names_one_topic(acl) && topics_under(acl, image).any(is_stopped);
+        let outdated = image.acls.iter().filter(|(id, acl)| is_ours(*id) && !wanted.contains(*acl) && !is_needed(acl));
         let outdated = BTreeSet::from_iter(outdated.map(|(id, acl)| (is_denial(acl), id)));
-        let mut missing = Vec::from_iter(wanted.iter().filter(|acl| !image.acls.index().contains(acl)));
+        let mut missing =
+            Vec::from_iter(wanted.iter().filter(|acl| !image.acls.index().contains(acl) && !is_local(acl)));
         // Denials come first and go last, so that a partial command grants nothing that the source denies.
         missing.sort_by_key(|acl| !is_denial(acl));
         for acl in missing {

@@ -61,7 +61,11 @@ impl MirrorChange<'_> {
             (Action::Stop(topics), _) => self.stop(topics, now),
             (Action::RecordCuts(cuts), _) => self.record_cuts(cuts),
             _ if !self.image().mirrors.is_running(mirror) => return Err(format!("the mirror {mirror} is stopped")),
-            (Action::Reverse(topics), _) => self.reverse(topics)?,
+            (Action::Reverse(topics), Some(stored)) => {
+                self.reverse(topics)?;
+                self.adopt_grants(&MirrorSettings::parse(&stored)?);
+            }
+            (Action::RecordLags(lags), _) => self.record_lags(lags),
             (Action::RaiseEpochs(epochs), _) => self.raise_epochs(epochs),
             (Action::SyncTopics(topics), Some(stored)) => self.sync_topics(&topics, &MirrorSettings::parse(&stored)?),
             (Action::SyncAcls(acls), Some(stored)) => self.sync_acls(&acls, &MirrorSettings::parse(&stored)?)?,
@@ -181,6 +185,8 @@ impl MirrorChange<'_> {
                     .extend(self.epoch_record(key, promotion_epoch).into_iter().chain([cut_record(key, Some(&cut))]));
             }
             records.push(topic_record(id, Some(&MirrorTopic { state: TopicState::Stopped, ..copy })));
+            let behind = self.image().mirrors.behind_since_ms.range(PartitionKey::topic_range(id));
+            records.extend(behind.map(|(key, _)| behind_record(*key, None)));
             self.write(records);
         }
         if is_whole && self.image().mirrors.is_running(self.mirror) {
@@ -269,6 +275,15 @@ impl MirrorChange<'_> {
         );
         records.push(fence_record(id, None));
         Ok(records)
+    }
+
+    fn record_lags(&mut self, lags: BTreeMap<PartitionKey, Option<i64>>) {
+        for (key, since_ms) in lags {
+            let is_copy = self.copy(key.topic_id).and(self.image().partition(key.topic_id, key.partition)).is_some();
+            if is_copy && self.image().mirrors.behind_since_ms.get(&key) != since_ms.as_ref() {
+                self.write(vec![behind_record(key, since_ms)]);
+            }
+        }
     }
 
     fn raise_epochs(&mut self, epochs: BTreeMap<PartitionKey, LeaderEpoch>) {

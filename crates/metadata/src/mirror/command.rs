@@ -51,6 +51,8 @@ pub enum Action {
     /// It has the source's leader epochs.
     RaiseEpochs(BTreeMap<PartitionKey, LeaderEpoch>),
     RecordCuts(BTreeMap<PartitionKey, CutReport>),
+    /// It has the wall-clock time since which each copy has lacked records, or `None` once it has caught up.
+    RecordLags(BTreeMap<PartitionKey, Option<i64>>),
 }
 
 wire_enum!(Action {
@@ -67,12 +69,20 @@ wire_enum!(Action {
     10 => SyncAcls(acls),
     11 => RaiseEpochs(epochs),
     12 => RecordCuts(cuts),
+    13 => RecordLags(lags),
 });
 
 impl Action {
     /// Such an action needs ClusterAction on the cluster, and any other needs Alter.
     pub fn is_of_broker(&self) -> bool {
-        matches!(self, Action::SyncTopics(_) | Action::SyncAcls(_) | Action::RaiseEpochs(_) | Action::RecordCuts(_))
+        matches!(
+            self,
+            Action::SyncTopics(_)
+                | Action::SyncAcls(_)
+                | Action::RaiseEpochs(_)
+                | Action::RecordCuts(_)
+                | Action::RecordLags(_)
+        )
     }
 }
 

@@ -84,10 +84,12 @@ pub struct PartitionReport {
     pub source_offset: Option<Offset>,
     /// How long the oldest missing record has been missing. It is known together with `source_offset`.
     pub lag_ms: Option<i64>,
-    /// Why the partition does not advance, and the remedy.
+    /// Why the partition does not advance or is not a sound copy, and the remedy.
     pub problem: Option<String>,
     /// `zwirn mirror recover` can end the problem.
     pub is_recoverable: bool,
+    /// A recovery removes the records from this offset on.
+    pub diverges_at: Option<Offset>,
 }
 
 wire_struct!(PartitionReport {
@@ -103,7 +105,8 @@ wire_struct!(PartitionReport {
     source_offset,
     lag_ms,
     problem,
-    is_recoverable
+    is_recoverable,
+    diverges_at
 });
 
 impl PartitionReport {

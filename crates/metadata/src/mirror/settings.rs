@@ -84,6 +84,11 @@ pub fn is_secret(key: &str) -> bool {
     !is_known_key(key) || is_security_key(key) && !["security.protocol", "sasl.mechanism"].contains(&key)
 }
 
+pub(super) fn is_copied_setting(key: &str, excluded: &Patterns) -> bool {
+    let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
+    topic_key(key).is_some() && !is_local && !excluded.matches(key)
+}
+
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_legal = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
     match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_legal) && !name.starts_with('-') {
@@ -232,8 +237,7 @@ impl MirrorSettings {
     }
 
     pub fn copies_setting(&self, key: &str) -> bool {
-        let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
-        topic_key(key).is_some() && !is_local && !self.excluded_settings.matches(key)
+        is_copied_setting(key, &self.excluded_settings)
     }
 
     /// A copy with a retention of its own keeps what the source deletes.

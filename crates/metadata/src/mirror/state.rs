@@ -8,6 +8,7 @@
 //! | `config.MIRROR.KEY` | The setting |
 //! | `topic.TOPIC_ID` | `MIRROR STATE SOURCE_TOPIC_ID` |
 //! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction |
+//! | `behind.TOPIC_ID.PARTITION` | The wall-clock time since which a compacted copy has lacked records |
 //! | `fence.TOPIC_ID` | `MIRROR DESTINATION_CLUSTER_ID` |
 //! | `acl.ACL_ID` | The mirror that has copied the ACL |
 
@@ -18,7 +19,7 @@ use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use super::codec::{wire_enum, wire_struct};
-use super::settings::STOPPED;
+use super::settings::{PROPERTIES_EXCLUDE, Patterns, STOPPED, is_copied_setting};
 use crate::image::{ConfigResource, MetadataDelta, Topic};
 
 pub const KEY_PREFIX: &str = "zwirn.mirror.";
@@ -144,13 +145,14 @@ impl Fence {
     }
 }
 
-/// Invariant: `topics`, `cuts` and `fences` name only topics that exist.
+/// Invariant: `topics`, `cuts`, `behind_since_ms` and `fences` name only topics that exist.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Mirrors {
     /// The values include the source's credentials.
     pub settings: BTreeMap<String, BTreeMap<String, String>>,
     pub topics: BTreeMap<Uuid, MirrorTopic>,
     pub cuts: BTreeMap<PartitionKey, Cut>,
+    pub behind_since_ms: BTreeMap<PartitionKey, i64>,
     pub fences: BTreeMap<Uuid, Fence>,
     pub acls: BTreeMap<Uuid, String>,
 }
@@ -181,6 +183,20 @@ impl Mirrors {
     pub fn owner_of_topic(&self, id: Uuid) -> Option<&str> {
         let cut = self.cuts.range(PartitionKey::topic_range(id)).map(|(key, _)| *key);
         cut.chain([PartitionKey::new(id, 0)]).find_map(|key| self.owner_of(key))
+    }
+
+    /// Whether a topic is a copy that gets this setting from its source.
+    pub fn copies_setting(&self, topic: Uuid, key: &str) -> bool {
+        let copy = self.topics.get(&topic).filter(|topic| topic.state != TopicState::Stopped);
+        copy.and_then(|copy| self.settings.get(&copy.mirror)).is_some_and(|settings| {
+            let excluded = Patterns::parse(settings.get(PROPERTIES_EXCLUDE).map_or("", String::as_str));
+            excluded.is_ok_and(|excluded| is_copied_setting(key, &excluded))
+        })
+    }
+
+    /// Such a copy deletes what its source has deleted, and nothing else. Any other topic has a retention of its own.
+    pub fn follows_log_start(&self, topic: Uuid) -> bool {
+        self.copies_setting(topic, "retention.ms") && self.copies_setting(topic, "retention.bytes")
     }
 
     /// Returns the cut if a consumer's position lies among the records that a failback has removed.
@@ -224,8 +240,12 @@ impl Mirrors {
                 set(&mut self.cuts, key, value.and_then(Cut::parse));
                 delta.partitions.extend(topic.partitions.contains_key(&key.partition).then_some(key));
             }
+            ("behind", Some(topic)) => {
+                let key = PartitionKey::new(topic.id, detail.parse().ok()?);
+                set(&mut self.behind_since_ms, key, value.and_then(|ms| ms.parse().ok()));
+            }
             // A snapshot of Apache Kafka still has the keys of deleted topics.
-            ("topic" | "fence" | "cut", None) => {}
+            ("topic" | "fence" | "cut" | "behind", None) => {}
             _ => return None,
         }
         Some(())
@@ -234,6 +254,7 @@ impl Mirrors {
     pub(crate) fn remove_topic(&mut self, id: Uuid) {
         self.topics.remove(&id);
         self.fences.remove(&id);
+        self.behind_since_ms.extract_if(PartitionKey::topic_range(id), |_, _| true).for_each(drop);
         self.cuts.extract_if(PartitionKey::topic_range(id), |_, _| true).for_each(drop);
     }
 
@@ -245,6 +266,7 @@ impl Mirrors {
         settings
             .chain(self.topics.iter().map(|(id, topic)| topic_record(*id, Some(topic))))
             .chain(self.cuts.iter().map(|(key, cut)| cut_record(*key, Some(cut))))
+            .chain(self.behind_since_ms.iter().map(|(key, ms)| behind_record(*key, Some(*ms))))
             .chain(self.fences.iter().map(|(id, fence)| fence_record(*id, Some(fence))))
             .chain(self.acls.iter().map(|(id, mirror)| acl_record(*id, Some(mirror))))
     }
@@ -292,6 +314,10 @@ pub(crate) fn cut_record(key: PartitionKey, cut: Option<&Cut>) -> Record {
         listed.fold(head, |text, open| text + &format!(" {}:{}", open.producer_id, open.first_offset))
     };
     record(format_args!("cut.{}.{}", key.topic_id, key.partition), cut.map(text))
+}
+
+pub(crate) fn behind_record(key: PartitionKey, since_ms: Option<i64>) -> Record {
+    record(format_args!("behind.{}.{}", key.topic_id, key.partition), since_ms.map(|ms| ms.to_string()))
 }
 
 pub(crate) fn fence_record(id: Uuid, fence: Option<&Fence>) -> Record {

@@ -67,7 +67,7 @@ pub fn run(
         // A partition's remedy may be its deletion, which the replay has to precede.
         print_replays(old, &forward, &options, terminal).unwrap_or_else(|why| warn(terminal, why));
         return Err(format!(
-            "{why}. The topics are read-only here, and more records may reach the quarantine; run the command again to finish"
+            "{why}. The topics are read-only here, and more records may reach the quarantine. Run the command again to finish, and replay before that only to delete a copy"
         ));
     }
     terminal.row(format_args!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use metadata::mirror::{Action, Cut, MirrorReport, PartitionReport, PartitionState, TopicReport};
 
 use super::groups::GroupOffsets;
-use super::output::{listed, or_unknown, warn};
+use super::output::{grouped, listed, or_unknown, warn};
 use super::wait::poll;
 use super::{Cluster, Scope, is_copy, require_state, require_visible};
 use crate::lag::print_table;
@@ -25,6 +25,7 @@ pub fn run(cluster: &mut Cluster, scope: &Scope, timeout: Duration, terminal: &m
     let result = await_stop(cluster, scope, &mirror, timeout);
     let stopped = result.clone().or_else(|_| cluster.mirror().map(|mirror| scope.narrow(mirror)))?;
     print_cuts(&stopped, terminal);
+    warn_of_gaps(&mirror, terminal);
     warn_of_compaction(cluster, &mirror, &stopped, terminal);
     require_visible(&stopped).unwrap_or_else(|why| warn(terminal, format_args!("{why}, so they are not shown")));
     result.map_err(|why| format!("the failover goes on, but {why}. Run the command again to see its result"))?;
@@ -80,6 +81,24 @@ fn print_cuts(mirror: &MirrorReport, terminal: &mut Terminal<'_>) {
         }
     }
     terminal.row("The source may have accepted more records after its last answer.");
+}
+
+/// A stopped mirror reports no problems, so this is the last chance to name them.
+fn warn_of_gaps(before: &MirrorReport, terminal: &mut Terminal<'_>) {
+    if !before.topics.values().any(is_copy) {
+        return;
+    }
+    match before.sync_age_ms {
+        Some(ms) => terminal
+            .row(format_args!("The topics, settings and groups' offsets were last copied {} s ago.", ms / 1_000)),
+        None => warn(terminal, "it is unknown when the topics, settings and groups' offsets were last copied"),
+    }
+    let failed = before.partitions().filter(|(.., p)| p.state != PartitionState::Connecting);
+    let failed = failed.filter_map(|(name, number, p)| Some((format!("{name}-{number}"), p.problem.clone()?)));
+    for problem in before.problems.iter().chain(&grouped(failed.chain(before.topic_problems.clone()))) {
+        // The remedies behind the semicolon need a running mirror.
+        warn(terminal, format_args!("the mirror had this problem: {}", problem.split(';').next().unwrap_or_default()));
+    }
 }
 
 fn warn_of_compaction(

@@ -5,6 +5,7 @@ use std::time::Duration;
 use metadata::mirror::settings::*;
 use metadata::mirror::{Action, MirrorReport, PartitionState, Query, TopicState};
 
+use super::groups::{GroupOffsets, Offsets};
 use super::output::{grouped, listed, print_problems, warn};
 use super::settings::{self, Values};
 use super::wait::{Interrupt, poll};
@@ -158,6 +159,11 @@ pub fn recover(
     grouped(problems).iter().for_each(|line| terminal.row(format_args!("Recovering {line}")));
     let mut recovers = Vec::from_iter(failed.iter().map(|(name, ..)| before.topics[*name].id));
     recovers.dedup();
+    let cuts =
+        Offsets::from_iter(failed.iter().filter_map(|(name, n, p)| Some((((*name).to_owned(), *n), p.diverges_at?.0))));
+    if !cuts.is_empty() {
+        GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, terminal);
+    }
     cluster.query(Query { recovers, refreshes: true, mirror: None })?;
     let after = poll(timeout, || {
         let now = scope.narrow(cluster.mirror()?);

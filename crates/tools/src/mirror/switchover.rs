@@ -271,6 +271,7 @@ impl Switchover<'_> {
         let mut ends = Offsets::new();
         if self.can_fence {
             let report = self.source.report()?;
+            require_starts(&report, mirror)?;
             for name in mirror.topics.keys() {
                 ends.extend(
                     require_final(name, &report)?.partitions.iter().map(|(n, p)| ((name.clone(), *n), p.log_end.0)),
@@ -337,6 +338,21 @@ impl Switchover<'_> {
     }
 }
 
+/// The reverse mirror would delete the source's records below a copy's log start.
+fn require_starts(source: &MirrorReport, mirror: &MirrorReport) -> Result<(), String> {
+    let follows = MirrorSettings::parse(&settings::stored(mirror))?.follows_log_start();
+    for (name, number, copy) in mirror.partitions().filter(|(.., p)| follows && p.state == PartitionState::Mirroring) {
+        let original = source.topics.get(name).and_then(|topic| topic.partitions.get(&number));
+        if let Some(original) = original.filter(|p| p.state == PartitionState::Fenced && p.log_start < copy.log_start) {
+            return Err(format!(
+                "{name}-{number} starts at {} on the source and at {} here; delete the copy to copy it again, or list retention.ms in topic.properties.exclude",
+                original.log_start, copy.log_start
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// A group that kept its older offsets here would read records again.
 fn require_offsets(mirror: &MirrorReport, scope: &Scope) -> Result<(), String> {
     let blocked = mirror.active_groups.iter().filter(|(_, topics)| topics.iter().any(|name| scope.contains(name)));
@@ -355,7 +371,7 @@ fn require_healthy(mirror: MirrorReport) -> Result<MirrorReport, String> {
     require_visible(&mirror)?;
     let paused = mirror.topics.iter().filter(|(_, topic)| topic.state == Some(TopicState::Paused));
     let paused = paused.map(|(name, _)| (name.clone(), "the copying is paused; resume it first".to_owned()));
-    let failed = mirror.partitions().filter(|(.., p)| p.state == PartitionState::Failed);
+    let failed = mirror.partitions().filter(|(.., p)| p.problem.is_some() && p.state != PartitionState::Connecting);
     let failed = failed.map(|(name, number, p)| (format!("{name}-{number}"), or_unknown(p.problem.as_ref())));
     let problems =
         [mirror.problems.clone(), grouped(paused.chain(failed).chain(mirror.topic_problems.clone()))].concat();

@@ -155,7 +155,9 @@ impl Replicas {
         self.futures.hurry(key, world.now);
         let replica = self.table.get_mut(key).expect("opened above");
         let before = replica.partition.upstream();
-        replica.partition.set_access(access(key, &world.image.mirrors));
+        let access = access(key, &world.image.mirrors);
+        let has_new_access = !is_new && access != replica.partition.access();
+        replica.partition.set_access(access);
         let isr = replica.partition.state().isr.len();
         let changed = replica.partition.apply(committed_state(state), world.now)?;
         if replica.partition.is_leader() && !changed {
@@ -176,6 +178,9 @@ impl Replicas {
             if let Some(leader) = followed.filter(|_| self.table.may_fetch(key)) {
                 self.fetchers.add(leader, key);
             }
+        }
+        if has_new_access {
+            self.configure_replicas([key], world);
         }
         self.isr.review(key);
         self.check_damage(key, world);
@@ -225,6 +230,7 @@ impl Replicas {
         let mut config = settings::log_config(topic, world.config);
         // A follower then also keeps what its leader's retention deletes.
         config.delete &= !self.upkeep.rollback().holds(key.topic_id);
+        config.delete &= !world.image.mirrors.follows_log_start(key.topic_id);
         config.may_drop_remote_head &= !world.image.is_restoring();
         if self.planted.ignore_flush_messages.is_on() {
             config.flush_messages = i64::MAX;

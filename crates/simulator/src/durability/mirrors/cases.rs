@@ -23,6 +23,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("reused epoch", reused_epoch),
     ("compacted recovery", compacted_recovery),
     ("missed tombstones", missed_tombstones),
+    ("own retention", own_retention),
     ("loop", mutual_mirrors),
     ("two destinations", two_destinations),
     ("many topics", many_topics),
@@ -149,14 +150,36 @@ fn missed_tombstones() -> Verdict {
     sites.write(Source, partition, 1)?;
     sites.fail_back(&promoted)?;
     let copy = |sites: &mut Sites| sites.report(Destination).topics[COMPACTED].partitions[&0].clone();
-    sites.eventually(|sites| {
-        let copy = copy(sites);
-        ensure!(copy.problem.as_ref().is_some_and(|why| why.contains("delete.retention.ms")), "the copy is {copy:?}");
-        Ok(())
-    })?;
+    for _ in 0..2 {
+        sites.eventually(|sites| {
+            let copy = copy(sites);
+            ensure!(
+                copy.problem.as_ref().is_some_and(|why| why.contains("delete.retention.ms")),
+                "the copy is {copy:?}"
+            );
+            Ok(())
+        })?;
+        restart(sites, Destination)?;
+    }
     sites.eventually(|sites| {
         sites.recover(partition)?;
         ensure!(copy(sites).lag() == Some(0), "the copy does not recover");
+        Ok(())
+    })
+}
+
+/// A copy deletes only what its source has deleted, whatever its last known settings say. Its retention begins with the failover.
+fn own_retention() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    sites.on(Source).alter_config((2, TOPIC), "retention.ms", Some("40000"));
+    sites.rig.run(7_000);
+    sites.command(Destination, Action::Pause(None))?;
+    sites.on(Source).alter_config((2, TOPIC), "retention.ms", Some("-1"));
+    sites.rig.run(50_000);
+    ensure!(sites.leader_log(Destination, FIRST)?.offsets.start == 0, "the copy expires records that its source keeps");
+    sites.command(Destination, Action::Stop(None))?;
+    sites.eventually(|sites| {
+        ensure!(sites.leader_log(Destination, FIRST)?.offsets.start > 0, "the promoted topic has no retention");
         Ok(())
     })
 }
