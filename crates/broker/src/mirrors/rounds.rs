@@ -94,7 +94,9 @@ impl Rounds {
         let (target, metadata) = (source.any_broker(), source.metadata_since(began_ms)?);
         let first = cx.world.image.brokers.values().find(|broker| broker.is_active());
         let is_first = first.is_some_and(|broker| broker.id == cx.world.config.node_id);
-        let turn = (self.hurried_rounds == 0).then_some(self.count);
+        // After an outage, the cleaner must not meet the backlog with outdated settings.
+        let is_routine = self.hurried_rounds == 0 && self.count > 0 && cx.now_ms() - began_ms < PATIENCE_MS;
+        let turn = is_routine.then_some(self.count);
         Some(Round {
             topics: is_first.then(|| TopicSync::begin(target.clone(), turn, cx)),
             acls: (is_first && !cx.settings.acls.is_empty()).then(|| AclSync::begin(target, cx)),

@@ -5,8 +5,8 @@ use std::task::Poll;
 
 use metadata::ConfigResource;
 use metadata::config::ConfigSource;
-use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID};
-use metadata::mirror::{Action, PartitionState, Query, Report, SourceTopic, TopicState};
+use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID, safer_value};
+use metadata::mirror::{Action, PartitionState, Query, Report, SourceTopic, TopicReport, TopicState};
 use protocol::LeaderEpoch;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -112,7 +112,7 @@ impl TopicSync {
             Phase::Confirming => {
                 let current = selected_topics(&slot, cx)?;
                 self.batch.retain(|topic| current.get(&topic.name).is_some_and(|now| now.source_id == topic.source_id));
-                self.hold_unconfirmed_settings(cx);
+                self.hold_unconfirmed_settings(findings, cx);
             }
             Phase::CheckingLoops => self.drop_loops(slot.report().unwrap_or_default(), findings, cx),
             Phase::Applying => {
@@ -160,7 +160,7 @@ impl TopicSync {
                     let why = "this cluster has another topic of that name; add it to topics.exclude, or delete it here if nobody needs its records";
                     findings.topic_problems.insert(name, why.to_owned());
                 }
-                Some(Some(copy)) if copy.state != TopicState::Mirroring || !copy.is_copy_of(topic.source_id) => {}
+                Some(Some(copy)) if copy.state == TopicState::Stopped || !copy.is_copy_of(topic.source_id) => {}
                 _ if has_turn || lacks_partitions(&topic, cx) || previous.topic_problems.contains_key(&name) => {
                     self.queue.push(topic)
                 }
@@ -170,29 +170,40 @@ impl TopicSync {
     }
 
     /// A source that has not confirmed a copy's records may be a restored one, whose settings would delete what only the copy has.
-    fn hold_unconfirmed_settings(&mut self, cx: &Context<'_>) {
+    fn hold_unconfirmed_settings(&mut self, findings: &mut Findings, cx: &Context<'_>) {
         let report = cx.merge_reports(&std::mem::take(&mut self.reports));
-        for topic in self.batch.iter_mut().filter(|topic| cx.world.image.topic(&topic.name).is_some()) {
-            let partitions = report.topics.get(&topic.name).map(|copy| copy.partitions.values());
-            if !partitions.is_some_and(|mut all| all.all(|p| p.state == PartitionState::Mirroring)) {
-                topic.settings = cx.world.image.topic_configs(&topic.name).cloned().unwrap_or_default();
+        let is_confirmed = |copy: &TopicReport| copy.partitions.values().all(|p| p.state == PartitionState::Mirroring);
+        for topic in self.batch.iter_mut().filter(|topic| !report.topics.get(&topic.name).is_some_and(is_confirmed)) {
+            for (key, new) in &mut topic.settings {
+                let old = cx.world.image.topic_configs(&topic.name).and_then(|configs| configs.get(key));
+                if let Some(safer) = old.and_then(|old| safer_value(key, old, new)) {
+                    let why = format!(
+                        "the copy lacks the source's new {key}, which deletes more; it follows once all partitions are being copied"
+                    );
+                    findings.topic_problems.insert(topic.name.clone(), why);
+                    *new = safer;
+                }
             }
         }
     }
 
     /// The report of Apache Kafka is empty.
     fn drop_loops(&mut self, source: Report, findings: &mut Findings, cx: &Context<'_>) {
-        for (name, mirror) in source.mirrors.iter().filter(|(_, m)| m.setting(SOURCE_CLUSTER_ID) == Some(cx.cluster_id))
-        {
-            let state = |topic: &SourceTopic| mirror.topics.get(&topic.name)?.state;
-            for topic in
-                self.batch.extract_if(.., |topic| state(topic).is_some_and(|state| state != TopicState::Stopped))
-            {
-                let why = format!(
-                    "the source's mirror {name:.100} copies it from this cluster, which would be a loop; add it to topics.exclude"
-                );
-                findings.topic_problems.insert(topic.name, why);
-            }
+        for (name, mirror) in &source.mirrors {
+            let follows = mirror.setting(SOURCE_CLUSTER_ID) == Some(cx.cluster_id);
+            self.batch.retain(|topic| {
+                let why = match mirror.topics.get(&topic.name) {
+                    Some(theirs) if follows && theirs.state.is_some_and(|state| state != TopicState::Stopped) => {
+                        format!("the source's mirror {name:.100} copies it from this cluster, which would be a loop; add it to topics.exclude")
+                    }
+                    Some(theirs) if theirs.fence_destination == cx.cluster_id && cx.world.image.topic(&topic.name).is_none() => {
+                        "it was deleted here after a switchover; delete or unfence it on the source".to_owned()
+                    }
+                    _ => return true,
+                };
+                findings.topic_problems.insert(topic.name.clone(), why);
+                false
+            });
         }
     }
 

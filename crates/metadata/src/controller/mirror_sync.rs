@@ -53,7 +53,7 @@ impl MirrorChange<'_> {
 
     fn topic_records(&mut self, source: &SourceTopic, settings: &MirrorSettings) -> Result<Vec<Record>, String> {
         let mut records = Vec::new();
-        let is_source = |copy: &MirrorTopic| copy.state == TopicState::Mirroring && copy.is_copy_of(source.source_id);
+        let is_source = |copy: &MirrorTopic| copy.is_copy_of(source.source_id);
         let (id, count, factor) = match self.image().topic(&source.name) {
             Some(topic) if self.copy(topic.id).is_some_and(is_source) => {
                 let factor = topic.partitions.values().next().map(|p| (p.replicas.len() - p.adding.len()) as i16);
@@ -121,6 +121,7 @@ impl MirrorChange<'_> {
             .acls
             .iter()
             .filter(|(id, acl)| acl.permission == Permission::Allow as i8 && !image.mirrors.acls.contains_key(id));
+        let grants = grants.filter(|(_, acl)| !settings.is_partial() || names_one_topic(acl));
         let adopted = grants.filter(|(_, acl)| settings.acls.contains(&acl.resource_name) && is_of_copies(acl));
         for id in Vec::from_iter(adopted.map(|(id, _)| id)) {
             self.write(vec![acl_record(id, Some(self.mirror))]);
@@ -151,7 +152,8 @@ impl MirrorChange<'_> {
         // A topic that this cluster has taken over keeps its ACLs when the source's are cleaned up.
         let is_needed =
             |acl: &Acl| (is_denial(acl) || names_one_topic(acl)) && topics_under(acl, image).any(is_stopped);
-        let is_local = |acl: &Acl| names_one_topic(acl) && topics_under(acl, image).any(is_stopped);
+        // If the mirrors of both directions added ACLs, none could be removed.
+        let is_local = |acl: &Acl| settings.is_partial() || !is_denial(acl) && is_needed(acl);
         let outdated = image.acls.iter().filter(|(id, acl)| is_ours(*id) && !wanted.contains(*acl) && !is_needed(acl));
         let outdated = BTreeSet::from_iter(outdated.map(|(id, acl)| (is_denial(acl), id)));
         let mut missing =

@@ -13,6 +13,8 @@ pub const BOOTSTRAP_SERVERS: &str = "bootstrap.servers";
 pub const SOURCE_CLUSTER_ID: &str = "source.cluster.id";
 pub const TOPICS_INCLUDE: &str = "topics.include";
 pub const TOPICS_EXCLUDE: &str = "topics.exclude";
+/// The reverse mirror of a partial switchover or failback has the whole selection, and this key limits it to the reversed topics.
+pub const TOPICS_REVERSED: &str = "topics.reversed";
 pub const GROUPS_INCLUDE: &str = "groups.include";
 pub const GROUPS_EXCLUDE: &str = "groups.exclude";
 pub const ACLS_INCLUDE: &str = "acls.include";
@@ -27,11 +29,12 @@ const RESPONSE_BYTES: &str = "fetch.response.max.bytes";
 const FETCH_WAIT: &str = "fetch.wait.max.ms";
 
 /// The mirror's own keys and their defaults.
-pub const KEYS: [(&str, &str); 15] = [
+pub const KEYS: [(&str, &str); 16] = [
     (BOOTSTRAP_SERVERS, ""),
     (SOURCE_CLUSTER_ID, ""),
     (TOPICS_INCLUDE, ".*"),
     (TOPICS_EXCLUDE, "__.*"),
+    (TOPICS_REVERSED, ""),
     (GROUPS_INCLUDE, ".*"),
     (GROUPS_EXCLUDE, ""),
     (ACLS_INCLUDE, ""),
@@ -87,6 +90,22 @@ pub fn is_secret(key: &str) -> bool {
 pub(super) fn is_copied_setting(key: &str, excluded: &Patterns) -> bool {
     let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
     topic_key(key).is_some() && !is_local && !excluded.matches(key)
+}
+
+/// If a topic would keep fewer records with the new value of a setting, this returns a value that keeps what both keep.
+pub fn safer_value(key: &str, old: &str, new: &str) -> Option<String> {
+    let limit = |text: &str| text.trim().parse().unwrap_or(u64::MAX);
+    match key {
+        "cleanup.policy" => {
+            let policies = ["compact", "delete"].into_iter().filter(|policy| new.contains(policy));
+            let (common, added): (Vec<_>, Vec<_>) = policies.partition(|policy| old.contains(policy));
+            (!added.is_empty()).then(|| common.join(","))
+        }
+        "retention.ms" | "retention.bytes" | "delete.retention.ms" | "min.compaction.lag.ms" => {
+            (limit(new) < limit(old)).then(|| old.to_owned())
+        }
+        _ => None,
+    }
 }
 
 pub fn check_name(name: &str) -> Result<(), String> {
@@ -155,6 +174,7 @@ pub struct MirrorSettings {
     pub bootstrap_servers: Vec<(String, u16)>,
     pub source_cluster_id: String,
     topics: Selection,
+    reversed_topics: Patterns,
     pub groups: Selection,
     /// It selects the ACLs of topics, groups and transactional ids by their resource names.
     pub acls: Selection,
@@ -193,6 +213,7 @@ impl MirrorSettings {
             bootstrap_servers: addresses.map(address).collect::<Result<_, _>>()?,
             source_cluster_id: required(SOURCE_CLUSTER_ID)?.to_owned(),
             topics: selection(TOPICS_INCLUDE, TOPICS_EXCLUDE)?,
+            reversed_topics: patterns(TOPICS_REVERSED)?,
             groups: selection(GROUPS_INCLUDE, GROUPS_EXCLUDE)?,
             acls: selection(ACLS_INCLUDE, ACLS_EXCLUDE)?,
             excluded_settings: patterns(PROPERTIES_EXCLUDE)?,
@@ -222,8 +243,15 @@ impl MirrorSettings {
         MirrorSettings::parse(values)
     }
 
+    /// The mirror in the other direction may still be running.
+    pub fn is_partial(&self) -> bool {
+        !self.reversed_topics.0.is_empty()
+    }
+
     pub fn selects_topic(&self, name: &str) -> bool {
-        !crate::is_system_topic(name) && self.topics.contains(name)
+        !crate::is_system_topic(name)
+            && self.topics.contains(name)
+            && (!self.is_partial() || self.reversed_topics.matches(name))
     }
 
     /// The cluster's own ACLs are never copied. A denial is copied whatever its name, because its prefix or wildcard may cover a
@@ -249,6 +277,20 @@ impl MirrorSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_value_that_deletes_more_is_held_back() {
+        for (key, old, new, expected) in [
+            ("retention.ms", "-1", "5", Some("-1")),
+            ("retention.ms", "5", "-1", None),
+            ("retention.bytes", "10", "9", Some("10")),
+            ("cleanup.policy", "compact,delete", "delete", None),
+            ("cleanup.policy", "compact", "delete, compact", Some("compact")),
+            ("cleanup.policy", "compact", "delete", Some("")),
+        ] {
+            assert_eq!(safer_value(key, old, new).as_deref(), expected, "{key}: {old} to {new}");
+        }
+    }
 
     #[test]
     fn patterns_match_whole_names_and_keep_their_own_commas() {

@@ -9,6 +9,7 @@ use protocol::error::ErrorCode;
 
 use super::output::grouped;
 use super::reports::{ReportReader, UNSUPPORTED};
+use super::settings::Values;
 use super::settings::{has_login, load};
 use super::wait::{Interrupt, poll};
 use crate::argparse::Parsed;
@@ -94,7 +95,7 @@ impl Cluster {
     }
 
     /// The report is empty if the cluster has neither the mirror nor fences in its name.
-    pub(super) fn report(&mut self) -> Result<MirrorReport, String> {
+    pub fn report(&mut self) -> Result<MirrorReport, String> {
         Ok(self.query(Query::default())?.mirrors.remove(&self.name).unwrap_or_default())
     }
 
@@ -174,12 +175,21 @@ impl Cluster {
 
     /// Returns those of the topics whose setting `key` contains `word`.
     pub(super) fn topics_with(&mut self, names: &[String], key: &str, word: &str) -> Result<Vec<String>, String> {
-        let mut found = Vec::new();
+        let has_word = |values: &Values| values.get(key).is_some_and(|value| value.to_lowercase().contains(word));
+        Ok(self
+            .topic_settings(names)?
+            .into_iter()
+            .filter_map(|(name, values)| has_word(&values).then_some(name))
+            .collect())
+    }
+
+    /// Returns the effective settings of these topics.
+    pub(super) fn topic_settings(&mut self, names: &[String]) -> Result<BTreeMap<String, Values>, String> {
+        let mut found = BTreeMap::new();
         for names in names.chunks(TOPICS_PER_REQUEST) {
             let configs = self.client.topic_configs(names);
-            for (name, entries) in configs.map_err(|error| format!("the topics' {key} cannot be read: {error}"))? {
-                let value = entries.into_iter().find(|entry| entry.name == key).and_then(|entry| entry.value);
-                found.extend(value.is_some_and(|value| value.to_lowercase().contains(word)).then_some(name));
+            for (name, entries) in configs.map_err(|error| format!("the topics' settings cannot be read: {error}"))? {
+                found.insert(name, entries.into_iter().filter_map(|entry| Some((entry.name, entry.value?))).collect());
             }
         }
         Ok(found)

@@ -1,12 +1,12 @@
 //! Makes the old source follow the cluster that has taken over in a failover.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use chronicle::quarantine::EntryInfo;
-use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
+use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID, safer_value};
 use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport};
-use protocol::Offset;
+use protocol::{LeaderEpoch, Offset};
 
 use super::failover::{cuts, require_stopped};
 use super::groups::{GroupOffsets, Offsets};
@@ -58,6 +58,7 @@ pub fn run(
     }
     let reversal = Reversal { given, existing, is_whole: scope.is_whole() && !forward.is_running };
     reversal.check(old, &forward)?;
+    check_retention(old, &mut new, &pending, &MirrorSettings::parse(&reversal.settings(&forward))?)?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
     stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
     GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
@@ -75,6 +76,7 @@ pub fn run(
         counted(forward.topics.len(), "topic"),
         new.id
     ));
+    reversal.warn_if_partial(&forward, terminal);
     let selection = MirrorSettings::parse(&settings::stored(&forward))?;
     let left = Vec::from_iter(
         local.keys().filter(|name| selection.selects_topic(name) && !forward.topics.contains_key(*name)),
@@ -107,11 +109,67 @@ pub fn check_topic(name: &str, promoted: &TopicReport, local: &Topic, own: Optio
         Err("the other cluster has copied an earlier topic of that name".to_owned())
     } else if own.and_then(promotion) > promotion(promoted) {
         Err("this cluster has taken over last, so the failback must run against the other one".to_owned())
+    } else if local.partitions.values().map(|p| LeaderEpoch(p.leader_epoch)).max() >= promotion(promoted) {
+        Err("this cluster has been through a switchover or failover that the other one has not copied, so it cannot follow that one".to_owned())
     } else if let Some(number) = local.partitions.keys().find(|number| !promoted.cuts.contains_key(number)) {
         Err(format!("the other cluster has no partition {number}; add it there first"))
     } else {
         Ok(())
     }
+}
+
+/// The other cluster may have taken over with outdated settings. Following it would then delete the last copy of records.
+fn check_retention(
+    old: &mut Cluster,
+    new: &mut Cluster,
+    pending: &MirrorReport,
+    settings: &MirrorSettings,
+) -> Result<(), String> {
+    let names = Vec::from_iter(pending.topics.keys().cloned());
+    let (ours, theirs) = (old.topic_settings(&names)?, new.topic_settings(&names)?);
+    let (mut obstacles, mut lookups) = (Vec::new(), Vec::new());
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
+    for (name, ours) in ours.iter().filter(|(name, _)| pending.topics.contains_key(*name)) {
+        for (key, own) in ours.iter().filter(|(key, _)| settings.copies_setting(key)) {
+            let other = theirs.get(name).and_then(|values| values.get(key));
+            if let Some(other) = other.filter(|other| safer_value(key, own, other).is_some()) {
+                obstacles.push((name.clone(), format!("its {key} is '{own}' here and '{other}' there")));
+            }
+        }
+        // The operator may have corrected the settings there after they had done their harm.
+        let deletes = ours.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
+        let limit = |key: &str| ours.get(key)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0);
+        if settings.follows_log_start() && limit("retention.bytes").is_none() {
+            let oldest_ms = limit("retention.ms").map_or(0, |ms| (now_ms - ms).max(0));
+            let expired =
+                pending.topics[name].partitions.iter().filter(|(_, p)| p.log_start > p.deleted_end.max(Offset::ZERO));
+            lookups.extend(expired.map(|(number, _)| ((name.clone(), *number), oldest_ms)));
+        }
+    }
+    let (local, found) = (old.topics()?, old.client.offsets(&lookups, false));
+    for (key @ (name, number), _) in
+        lookups.iter().filter(|((name, n), _)| local.get(name).is_some_and(|t| t.partitions.contains_key(n)))
+    {
+        let first_kept = found.get(key).and_then(|found| Some(found.as_ref().ok()?.offset));
+        let first_kept = first_kept.ok_or_else(|| format!("{name}-{number} does not answer. Nothing has changed"))?;
+        let topic = &pending.topics[name];
+        let start =
+            topic.cuts.get(number).map_or(Offset::ZERO, |cut| cut.offset.min(topic.partitions[number].log_start));
+        if (0..start.0).contains(&first_kept) {
+            obstacles.push((
+                format!("{name}-{number}"),
+                format!("the offsets below {start} have expired there, but are within retention.ms here"),
+            ));
+        }
+    }
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "the failback would delete records that this cluster keeps: {}. Nothing has changed. To keep them, list the settings in \
+         topic.properties.exclude of --mirror-config. To give them up, change the settings or delete the records here",
+        grouped(obstacles).join("; ")
+    ))
 }
 
 /// The quarantine must get the marker of each transaction, or a replay could not tell its outcome.

@@ -92,6 +92,14 @@ fn print_outcome(cluster: &mut Cluster, terminal: &mut Terminal<'_>) -> Result<(
         0 => terminal.row("It copies no topic yet."),
         count => terminal.row(format_args!("It copies {}: {}.", counted(count, "topic"), listed(copies))),
     }
+    if let Some(names) = mirror.setting(TOPICS_REVERSED) {
+        warn(
+            terminal,
+            format_args!(
+                "{TOPICS_REVERSED} limits the selection to {names:.200}, and keeps new ACLs from being copied"
+            ),
+        );
+    }
     round.err().filter(|_| mirror.problems.is_empty()).into_iter().for_each(|why| warn(terminal, why));
     print_problems(&cluster.name, &mirror, terminal);
     Ok(())

@@ -7,10 +7,11 @@ use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, ReversedTopic}
 use protocol::error::ErrorCode;
 use security::acl::AclFilter;
 
-use super::output::listed;
+use super::output::{listed, warn};
 use super::settings::{self, Values};
 use super::wait::poll;
 use super::{Cluster, require_state};
+use crate::terminal::Terminal;
 
 const REPORT_TIME: Duration = Duration::from_secs(30);
 const SELECTION: [&str; 6] =
@@ -26,30 +27,61 @@ pub struct Reversal {
 }
 
 impl Reversal {
-    /// Returns the command that starts the reverse mirror for the topics of `forward`.
-    pub fn action(&self, forward: &MirrorReport, has_authorizer: bool) -> Result<Action, String> {
-        let mut values = settings::stored(forward);
-        // Two running mirrors would copy each other's ACLs, so that none could be removed.
-        values.retain(|key, _| {
-            SELECTION.contains(&key.as_str()) && (key != ACLS_INCLUDE || self.is_whole && has_authorizer)
-        });
-        if !self.is_whole {
+    fn extends_running_mirror(&self) -> bool {
+        self.existing.is_running && self.existing.setting(TOPICS_REVERSED).is_none()
+    }
+
+    /// Returns the settings that the reverse mirror gets for the topics of `forward`.
+    pub fn settings(&self, forward: &MirrorReport) -> Values {
+        let mut values = settings::stored(if self.extends_running_mirror() { &self.existing } else { forward });
+        values.retain(|key, _| SELECTION.contains(&key.as_str()));
+        if !self.extends_running_mirror() && !self.is_whole {
             let mut names = Vec::from_iter(forward.topics.keys().map(|name| name.replace('.', r"\."))).join(",");
             if self.existing.is_running {
-                names = settings::extended(&self.existing, TOPICS_INCLUDE, &names);
+                names = settings::extended(&self.existing, TOPICS_REVERSED, &names);
             }
-            values.insert(TOPICS_INCLUDE.to_owned(), names);
+            values.insert(TOPICS_REVERSED.to_owned(), names);
+        } else if self.extends_running_mirror() && self.is_whole && forward.setting(TOPICS_REVERSED).is_none() {
+            // The two directions were independent mirrors.
+            for key in [TOPICS_INCLUDE, GROUPS_INCLUDE] {
+                values.insert(
+                    key.to_owned(),
+                    settings::extended(&self.existing, key, forward.setting(key).unwrap_or(".*")),
+                );
+            }
         }
         // Each cluster keeps the settings that were its own, or the old source would get the copy's retention.
         if let Some(keys) = forward.setting(PROPERTIES_EXCLUDE) {
             values.insert(PROPERTIES_EXCLUDE.to_owned(), settings::extended(&self.existing, PROPERTIES_EXCLUDE, keys));
         }
         values.extend(self.given.clone());
+        values
+    }
+
+    /// Tells what nothing copies while only some topics are reversed.
+    pub fn warn_if_partial(&self, forward: &MirrorReport, terminal: &mut Terminal<'_>) {
+        let values = self.settings(forward);
+        if values.contains_key(TOPICS_REVERSED) {
+            let acls =
+                if values.contains_key(ACLS_INCLUDE) { ". Until then, change ACLs in both clusters" } else { "" };
+            warn(
+                terminal,
+                format_args!(
+                    "the reverse mirror copies no new topics until you run the command without --topics{acls}"
+                ),
+            );
+        }
+    }
+
+    /// Returns the command that starts the reverse mirror.
+    pub fn action(&self, forward: &MirrorReport, has_authorizer: bool) -> Result<Action, String> {
+        let mut values = self.settings(forward);
+        values.retain(|key, _| key != ACLS_INCLUDE || has_authorizer);
         MirrorSettings::validate(&values).map_err(|why| format!("the reverse mirror is invalid: {why}"))?;
         if self.existing.settings.is_empty() {
             return Ok(Action::Create(values));
         }
-        let removed = SELECTION.into_iter().chain([STOPPED]).map(|key| (key.to_owned(), None));
+        let removed = SELECTION.into_iter().chain([STOPPED, TOPICS_REVERSED]).map(|key| (key.to_owned(), None));
         Ok(Action::Alter(removed.chain(settings::changes(&self.existing, &values)).collect()))
     }
 

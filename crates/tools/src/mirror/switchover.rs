@@ -115,6 +115,7 @@ impl Switchover<'_> {
         match reversal {
             Some(reversal) => {
                 reversal.apply(&mut self.source, &stopped).map_err(unfinished)?;
+                reversal.warn_if_partial(&stopped, terminal);
                 await_mirroring(&mut self.source, &stopped, FINISH_TIME)?;
                 terminal.row(format_args!(
                     "The old source mirrors this cluster from {}.",

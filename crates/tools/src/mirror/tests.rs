@@ -34,18 +34,22 @@ fn a_file_loses_its_client_keys_but_a_misspelled_selection_is_refused() {
 }
 
 #[test]
-fn a_reverse_mirror_keeps_its_login_and_replaces_its_selection() {
-    let changes = |is_whole, is_running| {
-        let existing = MirrorReport { is_running, ..mirror("topics.include=x security.protocol=SSL") };
+fn a_reversal_loses_neither_a_login_nor_a_selection() {
+    let changes = |is_whole, is_running, more| {
+        let existing = MirrorReport { is_running, ..mirror(&format!("topics.include=x security.protocol=SSL {more}")) };
         let reversal = Reversal { given: values("bootstrap.servers=b:1 source.cluster.id=b"), existing, is_whole };
-        let forward = mirror("bootstrap.servers=a:1 security.protocol=SASL_SSL acls.include=.* stopped=true");
+        let forward =
+            mirror("bootstrap.servers=a:1 security.protocol=SASL_SSL topics.include=y acls.include=.* stopped=true");
         let Ok(Action::Alter(changes)) = reversal.action(&forward, true) else { panic!("the mirror exists") };
         assert!(!changes.contains_key("security.protocol") && changes["stopped"].is_none());
-        ["topics.include", "acls.include"].map(|key| changes[key].clone().unwrap_or_default())
+        ["topics.include", "topics.reversed", "acls.include"].map(|key| changes[key].clone().unwrap_or_default())
     };
-    assert_eq!(changes(true, true), ["", ".*"]);
-    assert_eq!(changes(false, true), [r"x,a\.b", ""]);
-    assert_eq!(changes(false, false), [r"a\.b", ""]);
+    assert_eq!(changes(true, false, ""), ["y", "", ".*"]);
+    assert_eq!(changes(true, true, "topics.reversed=c"), ["y", "", ".*"]);
+    assert_eq!(changes(true, true, "acls.include=z"), ["x,y", "", "z"]);
+    assert_eq!(changes(false, true, "acls.include=z"), ["x", "", "z"]);
+    assert_eq!(changes(false, true, "topics.reversed=c"), ["y", r"c,a\.b", ".*"]);
+    assert_eq!(changes(false, false, "topics.reversed=c"), ["y", r"a\.b", ".*"]);
 }
 
 #[test]

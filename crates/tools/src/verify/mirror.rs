@@ -43,13 +43,16 @@ pub fn run(parsed: &Parsed, rate: u64, terminal: &mut Terminal<'_>) -> Result<u8
     let names = Vec::from_iter(source.topics()?.into_keys().filter(|name| mirror.topics.contains_key(name)));
     let originals = if names.is_empty() { Vec::new() } else { survey(&mut source.client, &names, only)? };
     let originals = BTreeMap::from_iter(originals.iter().map(|target| (&target.key, target)));
+    let reverse = source.report().unwrap_or_default();
     let mut readers = [&source, &local].map(|side| ReplicaReader::new(&side.client, rate.div_ceil(2)));
     let (mut progress, mut counts) = (Progress::new(), [0; 3]);
     for (done, copy) in copies.iter().enumerate() {
         let (name, number) = &copy.key;
         let mut show = |_| progress.update(done as u64, copies.len() as u64, || format!("Comparing {name}-{number}"));
         let outcome = check(&mut readers, originals.get(&copy.key).copied(), copy, &mirror.topics[name], &mut show);
-        let outcome = outcome.unwrap_or_else(|why| Outcome { doubts: vec![why], ..Default::default() });
+        let mut outcome = outcome.unwrap_or_else(|why| Outcome { doubts: vec![why], ..Default::default() });
+        let original = originals.get(&copy.key).filter(|_| !reverse.topics.get(name).is_some_and(is_copy));
+        outcome.doubts.extend(original.and_then(|original| describe_tail(original, &mirror.topics[name])));
         progress.clear();
         counts[usize::from(outcome.print(&copy.key, parsed.has("json"), terminal))] += 1;
     }
@@ -97,6 +100,13 @@ fn report_missing<'a>(pairs: impl Iterator<Item = (&'a Target, &'a Target)>, ter
             terminal.error(format_args!("The copies lack {} of the source {why}.", counted(count, "offset")));
         }
     }
+}
+
+/// Names the records that the source of a stopped topic has beyond the cut.
+fn describe_tail(original: &Target, topic: &TopicReport) -> Option<String> {
+    let cut = topic.cuts.get(&original.key.1).filter(|cut| !is_copy(topic) && cut.offset.is_known())?;
+    let tail = cut.offset..original.plan.as_ref().ok()?.1.end;
+    (!tail.is_empty()).then(|| format!("the source has {} beyond the cut, which nothing has copied", span(&tail)))
 }
 
 fn check(
@@ -159,7 +169,11 @@ fn compare(
     } else if !report.unexplained.is_empty() {
         let sides = readers.iter_mut().zip(layouts);
         let answers = sides.map(|(reader, l)| reader.was_cleaned(l.brokers[0], l.topic_id, key.1, l.leader_epoch));
-        super::apply_cleaner_offsets(&Vec::from_iter(answers), &mut report);
+        match Vec::from_iter(answers)[..] {
+            // The copy's cleaner may have run with outdated settings, so it excuses nothing.
+            [_, Some(true)] => report.unexplained.retain(|gap| gap.brokers.contains(&NodeId(1))),
+            ref answers => super::apply_cleaner_offsets(answers, &mut report),
+        }
     }
     report
 }

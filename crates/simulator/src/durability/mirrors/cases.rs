@@ -24,6 +24,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("compacted recovery", compacted_recovery),
     ("missed tombstones", missed_tombstones),
     ("own retention", own_retention),
+    ("held settings", held_settings),
     ("loop", mutual_mirrors),
     ("two destinations", two_destinations),
     ("many topics", many_topics),
@@ -174,14 +175,29 @@ fn own_retention() -> Verdict {
     sites.on(Source).alter_config((2, TOPIC), "retention.ms", Some("40000"));
     sites.rig.run(7_000);
     sites.command(Destination, Action::Pause(None))?;
-    sites.on(Source).alter_config((2, TOPIC), "retention.ms", Some("-1"));
     sites.rig.run(50_000);
-    ensure!(sites.leader_log(Destination, FIRST)?.offsets.start == 0, "the copy expires records that its source keeps");
+    ensure!(sites.leader_log(Destination, FIRST)?.offsets.start == 0, "the copy expires records by itself");
     sites.command(Destination, Action::Stop(None))?;
     sites.eventually(|sites| {
         ensure!(sites.leader_log(Destination, FIRST)?.offsets.start > 0, "the promoted topic has no retention");
         Ok(())
     })
+}
+
+/// A copy that is not being copied gets a longer retention, but not a shorter one.
+fn held_settings() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    sites.on(Source).alter_config((2, TOPIC), "retention.ms", Some("40000"));
+    sites.rig.run(7_000);
+    sites.command(Destination, Action::Pause(None))?;
+    for value in ["-1", "1"] {
+        sites.on(Source).alter_config((2, TOPIC), "retention.ms", Some(value));
+        sites.rig.run(7_000);
+    }
+    sites.command(Destination, Action::Stop(None))?;
+    sites.rig.run(50_000);
+    ensure!(sites.leader_log(Destination, FIRST)?.offsets.start == 0, "the promoted topic has a wrong retention");
+    Ok(())
 }
 
 /// Two clusters mirror each other. A deleted topic must not come back from its own copy.
