@@ -171,10 +171,12 @@ impl Log {
                 (cutoff_ms.min(agreed.cutoff_ms), limit.zip(agreed.bytes).map(|(own, agreed)| own.max(agreed)));
         }
         let (end, oldest) = (self.next_offset, self.first_segment_base());
+        // Nothing else would free the last segment of a log without retention, such as a mirror's copy.
+        let is_emptied = !self.config.delete && self.user_deleted_end() >= end;
         // If the whole active segment has expired, it is rolled so that it can be deleted too.
         let active = self.active();
         let keeps_nothing = limit == Some(0) || cutoff_ms.is_some_and(|cutoff_ms| active.latest_ms() < cutoff_ms);
-        if end <= high_watermark && active.size > 0 && keeps_nothing {
+        if end <= high_watermark && active.size > 0 && (keeps_nothing || is_emptied) {
             self.roll(end, now)?;
         }
         let (mut base, mut size) = (oldest, self.counted_size().saturating_sub(self.unstable_size(high_watermark)));

@@ -162,7 +162,7 @@ fn fill(
     let (log, high_watermark) = (partition.log(), partition.high_watermark());
     (report.log_start, report.log_end) = (log.log_start_offset(), log.end_offset());
     (report.high_watermark, report.last_stable_offset) = (high_watermark, partition.last_stable_offset());
-    report.deleted_end = log.user_deleted_end();
+    (report.deleted_end, report.size_bytes) = (log.user_deleted_end(), log.size_bytes() as i64);
     report.last_epoch = log.epochs().epoch_at(high_watermark - 1).unwrap_or(LeaderEpoch::NONE);
     let is_paused =
         world.image.mirrors.topics.get(&key.topic_id).is_some_and(|topic| topic.state == TopicState::Paused);

@@ -78,6 +78,7 @@ pub struct PartitionReport {
     pub last_stable_offset: Offset,
     pub high_watermark: Offset,
     pub log_end: Offset,
+    pub size_bytes: i64,
     /// The leader epoch of the last committed batch, or −1.
     pub last_epoch: LeaderEpoch,
     /// The source's high watermark, if the source has answered lately.
@@ -101,6 +102,7 @@ wire_struct!(PartitionReport {
     last_stable_offset,
     high_watermark,
     log_end,
+    size_bytes,
     last_epoch,
     source_offset,
     lag_ms,

@@ -61,6 +61,7 @@ const LOCAL_SETTINGS: [&str; 7] = [
     "local.retention.",
     "internal.",
 ];
+pub(super) const RETENTION_SETTINGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 /// These decide which records a topic accepts and keeps, so they are copied even if they come from the source's defaults.
 pub const EFFECTIVE_SETTINGS: [&str; 9] = [
     "cleanup.policy",
@@ -270,7 +271,7 @@ impl MirrorSettings {
 
     /// A copy with a retention of its own keeps what the source deletes.
     pub fn follows_log_start(&self) -> bool {
-        self.copies_setting("retention.ms") && self.copies_setting("retention.bytes")
+        RETENTION_SETTINGS.iter().all(|key| self.copies_setting(key))
     }
 }
 

@@ -19,7 +19,7 @@ use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use super::codec::{wire_enum, wire_struct};
-use super::settings::{PROPERTIES_EXCLUDE, Patterns, STOPPED, is_copied_setting};
+use super::settings::{PROPERTIES_EXCLUDE, Patterns, RETENTION_SETTINGS, STOPPED, is_copied_setting};
 use crate::image::{ConfigResource, MetadataDelta, Topic};
 
 pub const KEY_PREFIX: &str = "zwirn.mirror.";
@@ -196,7 +196,7 @@ impl Mirrors {
 
     /// Such a copy deletes what its source has deleted, and nothing else. Any other topic has a retention of its own.
     pub fn follows_log_start(&self, topic: Uuid) -> bool {
-        self.copies_setting(topic, "retention.ms") && self.copies_setting(topic, "retention.bytes")
+        RETENTION_SETTINGS.iter().all(|key| self.copies_setting(topic, key))
     }
 
     /// Returns the cut if a consumer's position lies among the records that a failback has removed.

@@ -132,17 +132,23 @@ fn check_retention(
     for (name, ours) in ours.iter().filter(|(name, _)| pending.topics.contains_key(*name)) {
         for (key, own) in ours.iter().filter(|(key, _)| settings.copies_setting(key)) {
             let other = theirs.get(name).and_then(|values| values.get(key));
-            if let Some(other) = other.filter(|other| safer_value(key, own, other).is_some()) {
+            if key == "cleanup.policy" && !own.is_empty() && other.is_some_and(String::is_empty) {
+                return Err(format!(
+                    "{name} has an empty {key} in the other cluster; set it there first. Nothing has changed"
+                ));
+            } else if let Some(other) = other.filter(|other| safer_value(key, own, other).is_some()) {
                 obstacles.push((name.clone(), format!("its {key} is '{own}' here and '{other}' there")));
             }
         }
         // The operator may have corrected the settings there after they had done their harm.
         let deletes = ours.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
         let limit = |key: &str| ours.get(key)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0);
-        if settings.follows_log_start() && limit("retention.bytes").is_none() {
+        if settings.follows_log_start() {
             let oldest_ms = limit("retention.ms").map_or(0, |ms| (now_ms - ms).max(0));
             let expired =
                 pending.topics[name].partitions.iter().filter(|(_, p)| p.log_start > p.deleted_end.max(Offset::ZERO));
+            // Size retention leaves at least its limit.
+            let expired = expired.filter(|(_, p)| limit("retention.bytes").is_none_or(|bytes| p.size_bytes < bytes));
             lookups.extend(expired.map(|(number, _)| ((name.clone(), *number), oldest_ms)));
         }
     }
@@ -158,7 +164,9 @@ fn check_retention(
         if (0..start.0).contains(&first_kept) {
             obstacles.push((
                 format!("{name}-{number}"),
-                format!("the offsets below {start} have expired there, but are within retention.ms here"),
+                format!(
+                    "the offsets below {start} have expired there, but are within retention.ms and retention.bytes here"
+                ),
             ));
         }
     }

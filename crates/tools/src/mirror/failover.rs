@@ -93,6 +93,15 @@ fn warn_of_gaps(before: &MirrorReport, terminal: &mut Terminal<'_>) {
             .row(format_args!("The topics, settings and groups' offsets were last copied {} s ago.", ms / 1_000)),
         None => warn(terminal, "it is unknown when the topics, settings and groups' offsets were last copied"),
     }
+    let stale =
+        before.active_groups.iter().filter(|(_, topics)| topics.iter().any(|name| before.topics.contains_key(name)));
+    let stale = listed(stale.map(|(group, _)| group));
+    if !stale.is_empty() {
+        warn(
+            terminal,
+            format_args!("these groups have members here, so they lack the source's later offsets: {stale}"),
+        );
+    }
     let failed = before.partitions().filter(|(.., p)| p.state != PartitionState::Connecting);
     let failed = failed.filter_map(|(name, number, p)| Some((format!("{name}-{number}"), p.problem.clone()?)));
     for problem in before.problems.iter().chain(&grouped(failed.chain(before.topic_problems.clone()))) {

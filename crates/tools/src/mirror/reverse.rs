@@ -67,7 +67,7 @@ impl Reversal {
             warn(
                 terminal,
                 format_args!(
-                    "the reverse mirror copies no new topics until you run the command without --topics{acls}"
+                    "the reverse mirror copies no new topics until the whole mirror has changed its direction{acls}"
                 ),
             );
         }
