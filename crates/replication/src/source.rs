@@ -54,6 +54,8 @@ pub enum Halt {
     OtherRecords,
     /// The source's cleaner has removed records that the copy has never seen, and they may have been tombstones or markers.
     MissedTombstones,
+    /// The cleaner has removed such records, and [`SourceFetch::delete_retention_ms`] is unknown.
+    NeedsDeleteRetention,
     BadBatch(String),
 }
 
@@ -111,6 +113,8 @@ pub struct SourceFetch {
     pub is_suspect: bool,
     /// The operator has accepted [`Halt::MissedTombstones`]. That lasts until the copy has caught up.
     pub may_miss_tombstones: bool,
+    /// The source's own `delete.retention.ms`. The copy's may be outdated or local.
+    pub delete_retention_ms: Option<i64>,
     pub follows_log_start: bool,
     /// The source's high watermark and the time, as of the last response that had this partition.
     pub last_answer: Option<(Offset, i64)>,
@@ -205,10 +209,11 @@ impl Partition {
             source.unconfirmed = None;
         }
         source.lag.observe(source_end, self.high_watermark, now);
-        let is_overdue = config.compact && source.lag.lag_ms(end, now) > config.delete_retention_ms;
-        source.may_miss_tombstones &= is_overdue;
+        let lag_ms = source.lag.lag_ms(end, now);
+        source.may_miss_tombstones &= lag_ms > 0;
+        let is_overdue = lag_ms > source.delete_retention_ms.map_or(0, |ms| ms.min(config.delete_retention_ms));
         if is_overdue && !source.may_miss_tombstones && self.log.size_bytes() > 0 && has_cleaned_offsets(rest, end) {
-            return Err(Halt::MissedTombstones);
+            return Err(source.delete_retention_ms.map_or(Halt::NeedsDeleteRetention, |_| Halt::MissedTombstones));
         }
         Ok(rest)
     }

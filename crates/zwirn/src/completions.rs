@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(offers("/opt/bin/kafka-topics.sh --cre"), "--create");
         assert_eq!(offers("zwirn dev pu"), "purge");
         assert_eq!(offers("zwirn quarantine --to-"), "");
-        assert_eq!(offers("zwirn quarantine replay --to-"), "--to-topic");
+        assert_eq!(offers("zwirn quarantine replay --to-"), "--to-topic --to-bootstrap-server --to-command-config");
         assert_eq!(offers("zwirn quarantine --topic li"), "");
     }
 }

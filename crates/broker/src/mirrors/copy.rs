@@ -8,7 +8,7 @@ use metadata::mirror::{Cut, EPOCH_LEAD, TopicState};
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use protocol::messages::{DescribeConfigsResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::records::BatchHeader;
 use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
@@ -20,6 +20,7 @@ use storage::{LeaderStart, Log, ReadAnswer, RecordQuery, Truncation};
 use super::fault::Fault;
 use super::requests::{Context, ResponseSlot, Target};
 use super::source::{Source, SourceMetadata};
+use super::topics::settings_request;
 use crate::limits::{MemoryBudget, fetchers_per_leader};
 use crate::links::Outgoing;
 use crate::replicas::{Reader, Replicas, SourceRoute};
@@ -44,6 +45,8 @@ enum Phase {
     Fetching,
     /// The source has refused the offset, and is asked for its log start.
     Locating(Option<ResponseSlot>),
+    /// The source is asked for how long it keeps tombstones.
+    Describing(Option<ResponseSlot>),
     Truncating(Truncation),
 }
 
@@ -64,6 +67,8 @@ pub(super) struct PartitionCopy {
     last_batch: Option<(Offset, Option<BatchHeader>)>,
     is_suspect: bool,
     may_miss_tombstones: bool,
+    /// The result of [`Phase::Describing`], which holds only for the next fetch.
+    delete_retention_ms: Option<i64>,
     /// The fault that the operator has agreed to recover from, and until when.
     consent: Option<(Fault, i64)>,
     lag: LagClock,
@@ -93,6 +98,7 @@ impl PartitionCopy {
             last_batch: None,
             is_suspect: false,
             may_miss_tombstones: false,
+            delete_retention_ms: None,
             consent: None,
             lag: LagClock::absent_since(now.mono_ms.saturating_sub(idle_ms)),
             source_end: Offset::NONE,
@@ -108,11 +114,11 @@ impl PartitionCopy {
         self.source_end
     }
 
-    /// A successor has to know for how long a compacted copy has been behind, or it could overlook missed tombstones. Returns the
+    /// A successor has to know for how long a copy has been behind, or it could overlook missed tombstones. Returns the
     /// wall-clock time that the controller should store instead of its present one.
     pub fn lag_to_store(&self, log: &Log, world: &World<'_>) -> Option<Option<i64>> {
         let (lag_ms, limit_ms) = (self.lag.lag_ms(log.end_offset(), world.now), log.config().delete_retention_ms / 4);
-        let is_behind = log.config().compact && lag_ms > limit_ms.max(STORED_LAG_MS_MIN);
+        let is_behind = lag_ms > limit_ms.max(STORED_LAG_MS_MIN);
         let wanted = (is_behind || self.fault == Some(Fault::MissedTombstones))
             .then(|| world.now.wall_ms.saturating_sub(lag_ms));
         let is_current = match (wanted, world.image.mirrors.behind_since_ms.get(&self.key)) {
@@ -136,7 +142,7 @@ impl PartitionCopy {
     /// The local leader epoch has changed, so another broker may have led meanwhile.
     pub fn restart(&mut self, replicas: &mut Replicas, now: Now) {
         self.disconnect(replicas, now);
-        (self.phase, self.last_batch) = (Phase::Routing(now.mono_ms + 1), None);
+        (self.phase, self.last_batch, self.delete_retention_ms) = (Phase::Routing(now.mono_ms + 1), None, None);
     }
 
     pub fn disconnect(&mut self, replicas: &mut Replicas, now: Now) {
@@ -173,7 +179,9 @@ impl PartitionCopy {
             Phase::Fetching => Ok(self.watch(source, replicas, cx)),
             Phase::Locating(None) => self.ask_log_start(source, cx),
             Phase::Locating(Some(slot)) if slot.is_filled() => self.on_log_start(&slot.clone(), replicas, cx.world),
-            Phase::Locating(_) => Ok(Step::WaitMs(POLL_MS)),
+            Phase::Describing(None) => Ok(self.ask_settings(source, cx)),
+            Phase::Describing(Some(slot)) if slot.is_filled() => self.on_settings(&slot.clone()),
+            Phase::Locating(_) | Phase::Describing(_) => Ok(Step::WaitMs(POLL_MS)),
             Phase::Truncating(truncation) => Ok(self.truncate(truncation.clone(), replicas, cx.world)),
         };
         result.unwrap_or_else(|fault| {
@@ -230,6 +238,7 @@ impl PartitionCopy {
             unconfirmed: known.and_then(|(_, header)| header),
             is_suspect: self.is_suspect,
             may_miss_tombstones: self.may_miss_tombstones,
+            delete_retention_ms: self.delete_retention_ms.take(),
             follows_log_start: cx.settings.follows_log_start(),
             last_answer: None,
             lag: self.lag.clone(),
@@ -287,6 +296,7 @@ impl PartitionCopy {
         self.disconnect(replicas, world.now);
         let fault = match halt {
             Halt::Refused(ErrorCode::OffsetOutOfRange) => return self.phase = Phase::Locating(None),
+            Halt::NeedsDeleteRetention => return self.phase = Phase::Describing(None),
             Halt::Refused(code) => Fault::of_code(code),
             Halt::Unreachable => UNREACHABLE,
             Halt::Diverged(_) if reuses_epoch => Fault::Shorter,
@@ -299,6 +309,22 @@ impl PartitionCopy {
             Halt::BadBatch(why) => Fault::BadBatch(why),
         };
         self.on_fault(fault, replicas, world);
+    }
+
+    fn ask_settings(&mut self, source: &Source, cx: &mut Context<'_>) -> Step {
+        let request = settings_request([&cx.world.image.topics[&self.key.topic_id].name]);
+        self.phase = Phase::Describing(Some(cx.ask(source.any_broker(), request)));
+        Step::WaitMs(POLL_MS)
+    }
+
+    fn on_settings(&mut self, slot: &ResponseSlot) -> Result<Step, Fault> {
+        let response: DescribeConfigsResponse<'_> = slot.decode().map_err(|_| UNREACHABLE)?;
+        let found =
+            response.results.iter().flat_map(|result| &result.configs).find(|c| c.name == "delete.retention.ms");
+        let ms = found.and_then(|config| config.value.as_deref()?.trim().parse().ok());
+        let ms = ms.ok_or(Fault::Transient("the source does not return the topic's delete.retention.ms"))?;
+        (self.phase, self.delete_retention_ms) = (Phase::Routing(i64::MIN), Some(ms));
+        Ok(Step::WaitMs(1))
     }
 
     fn ask_log_start(&mut self, source: &mut Source, cx: &mut Context<'_>) -> Result<Step, Fault> {

@@ -43,6 +43,19 @@ pub(super) struct TopicSync {
     reports: Vec<ResponseSlot>,
 }
 
+pub(super) fn settings_request<'a>(topics: impl IntoIterator<Item = &'a String>) -> Outgoing {
+    let resource = |name: &String| DescribeConfigsResource {
+        resource_type: ConfigResource::TOPIC,
+        resource_name: name.clone().into(),
+        configuration_keys: None,
+        ..Default::default()
+    };
+    Outgoing::new(DescribeConfigsRequest {
+        resources: topics.into_iter().map(resource).collect(),
+        ..Default::default()
+    })
+}
+
 fn selected_topics(slot: &ResponseSlot, cx: &Context<'_>) -> Result<BTreeMap<String, SourceTopic>, String> {
     let response: MetadataResponse<'_> = slot.decode()?;
     check_cluster(&response, cx.settings)?;
@@ -209,15 +222,7 @@ impl TopicSync {
 
     fn describe_next_batch(&mut self, cx: &mut Context<'_>) -> ResponseSlot {
         self.batch = self.queue.split_off(self.queue.len().saturating_sub(BATCH_TOPICS));
-        let resource = |topic: &SourceTopic| DescribeConfigsResource {
-            resource_type: ConfigResource::TOPIC,
-            resource_name: topic.name.clone().into(),
-            configuration_keys: None,
-            ..Default::default()
-        };
-        let request =
-            DescribeConfigsRequest { resources: self.batch.iter().map(resource).collect(), ..Default::default() };
-        cx.ask(self.source.clone(), Outgoing::new(request))
+        cx.ask(self.source.clone(), settings_request(self.batch.iter().map(|topic| &topic.name)))
     }
 
     fn keep_changed(&mut self, response: &DescribeConfigsResponse<'_>, findings: &mut Findings, cx: &Context<'_>) {

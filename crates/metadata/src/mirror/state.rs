@@ -8,7 +8,7 @@
 //! | `config.MIRROR.KEY` | The setting |
 //! | `topic.TOPIC_ID` | `MIRROR STATE SOURCE_TOPIC_ID` |
 //! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction |
-//! | `behind.TOPIC_ID.PARTITION` | The wall-clock time since which a compacted copy has lacked records |
+//! | `behind.TOPIC_ID.PARTITION` | The wall-clock time since which a copy has lacked records |
 //! | `fence.TOPIC_ID` | `MIRROR DESTINATION_CLUSTER_ID` |
 //! | `acl.ACL_ID` | The mirror that has copied the ACL |
 

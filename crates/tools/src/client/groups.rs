@@ -369,6 +369,27 @@ impl Client {
         group: &str,
         only: Option<&[TopicPartition]>,
     ) -> Result<BTreeMap<TopicPartition, Committed>, ClientError> {
+        self.fetch_offsets(group, only, false, committed_of)
+    }
+
+    /// Whether an open transaction has sent offsets for any of these partitions.
+    pub fn has_pending_offsets(&mut self, group: &str, keys: &[TopicPartition]) -> Result<bool, ClientError> {
+        self.fetch_offsets(group, Some(keys), true, |response| {
+            let old = response.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.error_code);
+            let new = response.groups.iter().flat_map(|group| &group.topics).flat_map(|topic| &topic.partitions);
+            Ok(old
+                .chain(new.map(|p| p.error_code))
+                .any(|code| ErrorCode::from_i16(code) == ErrorCode::UnstableOffsetCommit))
+        })
+    }
+
+    fn fetch_offsets<T>(
+        &mut self,
+        group: &str,
+        only: Option<&[TopicPartition]>,
+        require_stable: bool,
+        read: impl FnOnce(&OffsetFetchResponse<'_>) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
         let grouped = only.map(|keys| by_topic(keys.iter().map(|key| (key, key.1))));
         let build = |version: i16| {
             use offset_fetch_request::{OffsetFetchRequestTopic, OffsetFetchRequestTopics};
@@ -382,7 +403,7 @@ impl Client {
                     };
                     topics.iter().map(topic).collect()
                 });
-                return OffsetFetchRequest { group_id, topics, ..Default::default() };
+                return OffsetFetchRequest { group_id, topics, require_stable, ..Default::default() };
             }
             let topics = grouped.as_ref().map(|topics| {
                 let topic = |(name, partitions): (&String, &Vec<i32>)| OffsetFetchRequestTopics {
@@ -393,13 +414,13 @@ impl Client {
                 topics.iter().map(topic).collect()
             });
             let groups = vec![OffsetFetchRequestGroup { group_id, topics, ..Default::default() }];
-            OffsetFetchRequest { groups, ..Default::default() }
+            OffsetFetchRequest { groups, require_stable, ..Default::default() }
         };
         let (answer, _) = self.group_call("listConsumerGroupOffsets", group, build, |response| {
             let code = response.groups.first().map_or(response.error_code, |group| group.error_code);
             ErrorCode::from_i16(code)
         })?;
-        committed_of(&answer.get()?)
+        read(&answer.get()?)
     }
 
     /// Commits offsets as a member or anonymously.

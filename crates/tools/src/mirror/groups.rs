@@ -1,6 +1,6 @@
 //! Keeps groups from skipping records when a log continues with another cluster's. No failure here may hold up a failover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::mirror::MirrorReport;
 
@@ -46,6 +46,21 @@ impl GroupOffsets {
         let reads = |offsets: &Offsets| offsets.keys().any(|(topic, _)| mirror.topics.contains_key(topic));
         let active = self.0.iter().filter(|(group, offsets)| has_members(group) && reads(offsets));
         active.map(|(group, _)| group.group_id.as_str()).collect()
+    }
+
+    /// Fails while a transaction has offsets for a mirror's topics, because its output may go to other topics.
+    pub fn require_stable(&self, client: &mut Client, mirror: &MirrorReport) -> Result<(), String> {
+        for (GroupListing { group_id: id, .. }, offsets) in self.0.iter().filter(|(group, _)| !is_share(group)) {
+            let topics = BTreeSet::from_iter(offsets.keys().map(|(topic, _)| topic.as_str()));
+            let read = mirror.partitions().filter(|(name, ..)| topics.is_empty() || topics.contains(name));
+            let keys = Vec::from_iter(read.map(|(name, number, _)| (name.to_owned(), number)));
+            if !keys.is_empty()
+                && client.has_pending_offsets(id, &keys).map_err(|error| format!("group {id}: {error}"))?
+            {
+                return Err(format!("a transaction with offsets of the group {id} is open"));
+            }
+        }
+        Ok(())
     }
 
     /// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps

@@ -41,27 +41,28 @@ impl Reversal {
                 names = settings::extended(&self.existing, TOPICS_REVERSED, &names);
             }
             values.insert(TOPICS_REVERSED.to_owned(), names);
-        } else if self.extends_running_mirror() && self.is_whole && forward.setting(TOPICS_REVERSED).is_none() {
-            // The two directions were independent mirrors.
-            for key in [TOPICS_INCLUDE, GROUPS_INCLUDE] {
-                values.insert(
-                    key.to_owned(),
-                    settings::extended(&self.existing, key, forward.setting(key).unwrap_or(".*")),
-                );
-            }
-        }
-        // Each cluster keeps the settings that were its own, or the old source would get the copy's retention.
-        if let Some(keys) = forward.setting(PROPERTIES_EXCLUDE) {
-            values.insert(PROPERTIES_EXCLUDE.to_owned(), settings::extended(&self.existing, PROPERTIES_EXCLUDE, keys));
         }
         values.extend(self.given.clone());
+        // Each cluster keeps the settings that were its own, or the old source would get the copy's retention.
+        let lists = [&self.existing, forward].map(|mirror| mirror.setting(PROPERTIES_EXCLUDE));
+        for list in lists.into_iter().flatten() {
+            let keys = values.entry(PROPERTIES_EXCLUDE.to_owned()).or_default();
+            *keys = settings::merged(keys, list);
+        }
         values
     }
 
-    /// Tells what nothing copies while only some topics are reversed.
+    /// Warns unless the reverse mirror selects what the forward one did.
     pub fn warn_if_partial(&self, forward: &MirrorReport, terminal: &mut Terminal<'_>) {
         let values = self.settings(forward);
-        if values.contains_key(TOPICS_REVERSED) {
+        if self.extends_running_mirror()
+            && SELECTION.iter().any(|key| self.existing.setting(key) != forward.setting(key))
+        {
+            warn(
+                terminal,
+                "the old source's mirror was running already, and keeps its own selection of new topics, groups and ACLs",
+            );
+        } else if values.contains_key(TOPICS_REVERSED) {
             let acls =
                 if values.contains_key(ACLS_INCLUDE) { ". Until then, change ACLs in both clusters" } else { "" };
             warn(

@@ -79,10 +79,16 @@ pub fn changes(mirror: &MirrorReport, values: &Values) -> Changes {
 /// Appends patterns to a mirror's list or to its default.
 pub fn extended(mirror: &MirrorReport, key: &str, more: &str) -> String {
     let default = KEYS.iter().find(|(name, _)| *name == key).map(|(_, default)| *default);
-    match mirror.setting(key).or(default).unwrap_or_default() {
-        "" => more.to_owned(),
-        old if format!(",{old},").contains(&format!(",{more},")) => old.to_owned(),
-        old => format!("{old},{more}"),
+    merged(mirror.setting(key).or(default).unwrap_or_default(), more)
+}
+
+/// Joins two lists of patterns, unless one contains the other.
+pub fn merged(old: &str, more: &str) -> String {
+    let contains = |list: &str, part: &str| part.is_empty() || format!(",{list},").contains(&format!(",{part},"));
+    match (contains(old, more), contains(more, old)) {
+        (true, _) => old.to_owned(),
+        (_, true) => more.to_owned(),
+        _ => format!("{old},{more}"),
     }
 }
 

@@ -94,10 +94,10 @@ impl Switchover<'_> {
         let mut fenced_at = None;
         if needs_stop {
             let interrupt = Interrupt::on_signals();
-            let drained = self.prepare(&interrupt, terminal).and_then(|()| {
+            let drained = self.prepare(&interrupt, terminal).and_then(|groups| {
                 fenced_at =
                     (self.can_fence && !mirror.topics.keys().any(|name| self.was_fenced(name))).then(Instant::now);
-                self.drain(&interrupt)
+                self.drain(&groups, &interrupt)
             });
             let drained = drained.map_err(|why| self.undo(&why))?;
             mirror.topics.extend(drained.topics);
@@ -162,8 +162,8 @@ impl Switchover<'_> {
         Ok(reversal)
     }
 
-    /// Does all that can be done while producers still write.
-    fn prepare(&mut self, interrupt: &Interrupt, terminal: &mut Terminal<'_>) -> Result<(), String> {
+    /// Does all that can be done while producers still write, and returns the source's groups.
+    fn prepare(&mut self, interrupt: &Interrupt, terminal: &mut Terminal<'_>) -> Result<GroupOffsets, String> {
         self.destination.query(Query { refreshes: true, ..Query::default() })?;
         let mirror = interrupt.poll(self.time_left().min(RECHECK_TIME), || {
             require_healthy(self.scope.narrow(self.destination.mirror()?))
@@ -196,7 +196,8 @@ impl Switchover<'_> {
                 Some((name, number, p)) => Err(format!("the lag of {name}-{number} is still {}", or_unknown(p.lag()))),
                 None => Ok(()),
             }
-        })
+        })?;
+        Ok(groups)
     }
 
     /// Returns the selected copies if they follow the source and have all of its topics and partitions. Each has the source's id.
@@ -226,15 +227,16 @@ impl Switchover<'_> {
     }
 
     /// Stops the writes, and waits until the copies have all records and the groups' last offsets.
-    fn drain(&mut self, interrupt: &Interrupt) -> Result<MirrorReport, String> {
+    fn drain(&mut self, groups: &GroupOffsets, interrupt: &Interrupt) -> Result<MirrorReport, String> {
         // A refusal of the first Fence is final, so it is not left to the retries below.
         let mirror = interrupt.poll(self.time_left(), || self.copies())?;
         self.fence(&mirror)?;
         let mirror = interrupt.poll(self.time_left(), || {
-            let (_, ends) = self.complete_copies()?;
+            let (mirror, ends) = self.complete_copies()?;
             if !self.can_fence {
                 std::thread::sleep(QUIET_TIME);
             }
+            groups.require_stable(&mut self.source.client, &mirror)?;
             require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
             if later == ends { require_healthy(mirror) } else { Err("producers still write to the source".to_owned()) }
@@ -346,7 +348,7 @@ fn require_starts(source: &MirrorReport, mirror: &MirrorReport) -> Result<(), St
         let original = source.topics.get(name).and_then(|topic| topic.partitions.get(&number));
         if let Some(original) = original.filter(|p| p.state == PartitionState::Fenced && p.log_start < copy.log_start) {
             return Err(format!(
-                "{name}-{number} starts at {} on the source and at {} here; delete the copy to copy it again, or list retention.ms in topic.properties.exclude",
+                "{name}-{number} starts at {} on the source and at {} here; if those records should be gone, delete them on the source. Otherwise delete the copy to copy it again, or list retention.ms in topic.properties.exclude",
                 original.log_start, copy.log_start
             ));
         }

@@ -46,10 +46,17 @@ fn a_reversal_loses_neither_a_login_nor_a_selection() {
     };
     assert_eq!(changes(true, false, ""), ["y", "", ".*"]);
     assert_eq!(changes(true, true, "topics.reversed=c"), ["y", "", ".*"]);
-    assert_eq!(changes(true, true, "acls.include=z"), ["x,y", "", "z"]);
+    assert_eq!(changes(true, true, "acls.include=z"), ["x", "", "z"]);
     assert_eq!(changes(false, true, "acls.include=z"), ["x", "", "z"]);
     assert_eq!(changes(false, true, "topics.reversed=c"), ["y", r"c,a\.b", ".*"]);
     assert_eq!(changes(false, false, "topics.reversed=c"), ["y", r"a\.b", ".*"]);
+}
+
+#[test]
+fn a_reversal_keeps_every_setting_local_that_was() {
+    let (given, existing) = (values("topic.properties.exclude=a"), mirror("topic.properties.exclude=b"));
+    let merged = Reversal { given, existing, is_whole: true }.settings(&mirror("topic.properties.exclude=c"));
+    assert_eq!(merged["topic.properties.exclude"], "a,b,c");
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("missed tombstones", missed_tombstones),
     ("own retention", own_retention),
     ("held settings", held_settings),
+    ("shorter tombstones", shorter_tombstones),
     ("loop", mutual_mirrors),
     ("two destinations", two_destinations),
     ("many topics", many_topics),
@@ -165,6 +166,26 @@ fn missed_tombstones() -> Verdict {
     sites.eventually(|sites| {
         sites.recover(partition)?;
         ensure!(copy(sites).lag() == Some(0), "the copy does not recover");
+        Ok(())
+    })
+}
+
+/// The source's `delete.retention.ms` decides whether a copy has missed tombstones, although the copy still has a longer one.
+fn shorter_tombstones() -> Verdict {
+    let (sites, partition) = (&mut mirrored("log.cleaner.delete.retention.ms=86400000\n", &[])?, (COMPACTED, 0));
+    sites.write(Source, partition, 5)?;
+    sites.converge()?;
+    sites.command(Destination, Action::Pause(None))?;
+    sites.on(Source).alter_config((2, COMPACTED), "delete.retention.ms", Some("20000"));
+    for _ in 0..10 {
+        sites.write(Source, partition, 6)?;
+        sites.end_transactions(Source, partition)?;
+        sites.rig.run(3_000);
+    }
+    sites.command(Destination, Action::Resume(None))?;
+    sites.eventually(|sites| {
+        let copy = sites.report(Destination).topics[COMPACTED].partitions[&0].clone();
+        ensure!(copy.problem.as_ref().is_some_and(|why| why.contains("behind for longer")), "the copy is {copy:?}");
         Ok(())
     })
 }
