@@ -42,7 +42,8 @@ enum Phase {
     Routing(i64),
     /// A worker reads the batch before this offset.
     Reading(Offset),
-    Fetching,
+    /// The fetch has begun at this log end.
+    Fetching(Offset),
     /// The source has refused the offset, and is asked for its log start.
     Locating(Option<ResponseSlot>),
     /// The source is asked for how long it keeps tombstones.
@@ -119,7 +120,7 @@ impl PartitionCopy {
     pub fn lag_to_store(&self, log: &Log, world: &World<'_>) -> Option<Option<i64>> {
         let (lag_ms, limit_ms) = (self.lag.lag_ms(log.end_offset(), world.now), log.config().delete_retention_ms / 4);
         let is_behind = lag_ms > limit_ms.max(STORED_LAG_MS_MIN);
-        let wanted = (is_behind || self.fault == Some(Fault::MissedTombstones))
+        let wanted = (is_behind || self.fault().is_some_and(Fault::is_missed_cleaning))
             .then(|| world.now.wall_ms.saturating_sub(lag_ms));
         let is_current = match (wanted, world.image.mirrors.behind_since_ms.get(&self.key)) {
             (Some(wanted_ms), Some(stored_ms)) => {
@@ -146,7 +147,7 @@ impl PartitionCopy {
     }
 
     pub fn disconnect(&mut self, replicas: &mut Replicas, now: Now) {
-        if matches!(self.phase, Phase::Fetching | Phase::Routing(_)) {
+        if matches!(self.phase, Phase::Fetching(_) | Phase::Routing(_)) {
             self.note_progress(replicas);
             replicas.detach_source(self.key);
             self.phase = Phase::Routing(now.mono_ms + 1);
@@ -176,7 +177,7 @@ impl PartitionCopy {
                 None => Ok(Step::WaitMs(IDLE_MS)),
             },
             Phase::Reading(_) => Ok(Step::WaitMs(IDLE_MS)),
-            Phase::Fetching => Ok(self.watch(source, replicas, cx)),
+            &Phase::Fetching(start) => Ok(self.watch(start, source, replicas, cx)),
             Phase::Locating(None) => self.ask_log_start(source, cx),
             Phase::Locating(Some(slot)) if slot.is_filled() => self.on_log_start(&slot.clone(), replicas, cx.world),
             Phase::Describing(None) => Ok(self.ask_settings(source, cx)),
@@ -244,7 +245,7 @@ impl PartitionCopy {
             lag: self.lag.clone(),
         };
         replicas.attach_source(self.key, route, fetch);
-        self.phase = Phase::Fetching;
+        self.phase = Phase::Fetching(end);
         Ok(Step::WaitMs(IDLE_MS))
     }
 
@@ -261,7 +262,7 @@ impl PartitionCopy {
     }
 
     /// A frozen leader of the source sends no error, so the metadata decide too.
-    fn watch(&mut self, source: &mut Source, replicas: &mut Replicas, cx: &Context<'_>) -> Step {
+    fn watch(&mut self, start: Offset, source: &mut Source, replicas: &mut Replicas, cx: &Context<'_>) -> Step {
         let current = replicas.get(self.key).and_then(|partition| Some(partition.source()?.leader_epoch));
         let is_outdated = match source.metadata_since(i64::MIN).map(|metadata| self.route(metadata, cx)) {
             Some(Ok((_, epoch))) => Some(epoch) > current,
@@ -272,8 +273,11 @@ impl PartitionCopy {
             self.disconnect(replicas, cx.world.now);
             return Step::WaitMs(1);
         }
-        if replicas.source_answer(self.key).is_some() {
-            self.note_progress(replicas);
+        self.note_progress(replicas);
+        let end = replicas.get(self.key).map(|partition| partition.log().end_offset());
+        let is_undecided =
+            self.fault().is_some_and(Fault::is_missed_cleaning) && end == Some(start) && start < self.source_end;
+        if replicas.source_answer(self.key).is_some() && !is_undecided {
             (self.attempts, self.consent) = (0, None);
             if self.fault.take().is_some_and(|fault| !fault.is_transient()) {
                 let (topic, partition) = (&cx.world.image.topics[&self.key.topic_id].name, self.key.partition);
@@ -286,7 +290,7 @@ impl PartitionCopy {
     }
 
     pub fn on_halt(&mut self, halt: Halt, replicas: &mut Replicas, world: &World<'_>) {
-        if !matches!(self.phase, Phase::Fetching) {
+        if !matches!(self.phase, Phase::Fetching(_)) {
             return;
         }
         // A restored source can write other records under an epoch of the copy. A follower that misses the recovery would never notice.
@@ -305,6 +309,11 @@ impl PartitionCopy {
             }
             Halt::Diverged(offset) => Fault::Diverged(offset),
             Halt::OtherRecords => Fault::OtherRecords,
+            Halt::MissedTombstones
+                if replicas.get(self.key).is_some_and(|p| p.log().producers().open_transactions().next().is_some()) =>
+            {
+                Fault::MissedMarkers
+            }
             Halt::MissedTombstones => Fault::MissedTombstones,
             Halt::BadBatch(why) => Fault::BadBatch(why),
         };

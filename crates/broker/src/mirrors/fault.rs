@@ -20,6 +20,8 @@ pub(super) enum Fault {
     /// The source's log starts at this offset, beyond the copy's end.
     Overtaken(Offset),
     MissedTombstones,
+    /// The same within a transaction. Without its marker, the producer's next one would decide its outcome.
+    MissedMarkers,
     BadBatch(String),
 }
 
@@ -48,6 +50,11 @@ impl Fault {
     /// Whether the copy has records that the source lacks.
     pub fn is_contradiction(&self) -> bool {
         matches!(self, Fault::Diverged(_) | Fault::DivergedAndCleaned(_) | Fault::Shorter | Fault::OtherRecords)
+    }
+
+    /// Such a fault shows only in the records beyond the copy's end, so a response without them does not end it.
+    pub fn is_missed_cleaning(&self) -> bool {
+        matches!(self, Fault::MissedTombstones | Fault::MissedMarkers)
     }
 
     pub fn is_recoverable(&self) -> bool {
@@ -95,7 +102,10 @@ impl Fault {
                 "the source has deleted the records between the copy's end and offset {start}; {recover} empties the copy and continues there"
             ),
             Fault::MissedTombstones => format!(
-                "the copy was behind for longer than delete.retention.ms, so it may keep deleted keys or open transactions; {delete} to copy it again, or accept that with {recover}"
+                "the copy was behind for longer than delete.retention.ms, so it may keep deleted keys; {delete} to copy it again, or accept that with {recover}"
+            ),
+            Fault::MissedMarkers => format!(
+                "the copy was behind for longer than delete.retention.ms, so it may never learn how its open transactions have ended; {keep_or_delete} to copy it again"
             ),
             Fault::BadBatch(why) => {
                 format!("the source sends a damaged batch ({why}); repair its leader's log, or elect another leader")

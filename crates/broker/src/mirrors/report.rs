@@ -173,7 +173,7 @@ fn fill(
         (Access::Fenced, _) => (PartitionState::Fenced, None),
         (Access::Promoting, _) => (PartitionState::Stopping, promotion::obstacle(&partition).map(str::to_owned)),
         (Access::Mirror, _) if is_paused => (PartitionState::Paused, None),
-        (Access::Mirror, Some(((end, _), source))) => {
+        (Access::Mirror, Some(((end, _), source))) if !fault.is_some_and(Fault::is_missed_cleaning) => {
             // A response of Apache Kafka can have records beyond its high watermark.
             report.source_offset = Some(end.max(report.log_end));
             report.lag_ms = Some(source.lag.lag_ms(high_watermark, world.now));

@@ -1,12 +1,13 @@
 //! Makes the old source follow the cluster that has taken over in a failover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 use chronicle::quarantine::EntryInfo;
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID, safer_value};
 use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport};
 use protocol::{LeaderEpoch, Offset};
+use security::acl::{AclFilter, Permission, ResourceType};
 
 use super::failover::{cuts, require_stopped};
 use super::groups::{GroupOffsets, Offsets};
@@ -58,7 +59,9 @@ pub fn run(
     }
     let reversal = Reversal { given, existing, is_whole: scope.is_whole() && !forward.is_running };
     reversal.check(old, &forward)?;
-    check_retention(old, &mut new, &pending, &MirrorSettings::parse(&reversal.settings(&forward))?)?;
+    let reverse_settings = MirrorSettings::parse(&reversal.settings(&forward))?;
+    check_retention(old, &mut new, &pending, &reverse_settings)?;
+    warn_of_grants(old, &mut new, &reverse_settings, terminal);
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
     stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
     GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
@@ -178,6 +181,29 @@ fn check_retention(
          topic.properties.exclude of --mirror-config. To give them up, change the settings or delete the records here",
         grouped(obstacles).join("; ")
     ))
+}
+
+/// A grant that only the other cluster has is either new there, or was revoked here too late for the mirror.
+fn warn_of_grants(old: &mut Cluster, new: &mut Cluster, settings: &MirrorSettings, terminal: &mut Terminal<'_>) {
+    if settings.acls.is_empty() || settings.is_partial() {
+        return;
+    }
+    match [old, new].map(|cluster| cluster.client.describe_acls(&AclFilter::ALL).map(BTreeSet::from_iter)) {
+        [Ok(ours), Ok(theirs)] => {
+            let grants = theirs.difference(&ours).filter(|acl| acl.permission == Permission::Allow as i8);
+            for acl in grants.filter(|acl| {
+                acl.resource_type != ResourceType::Cluster as i8 && settings.acls.contains(&acl.resource_name)
+            }) {
+                warn(
+                    terminal,
+                    format_args!(
+                        "this cluster gets a grant of the other one; remove it there if it was revoked here: {acl}"
+                    ),
+                );
+            }
+        }
+        [Err(error), _] | [_, Err(error)] => warn(terminal, format_args!("the ACLs were not compared: {error}")),
+    }
 }
 
 /// The quarantine must get the marker of each transaction, or a replay could not tell its outcome.

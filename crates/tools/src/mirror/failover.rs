@@ -89,9 +89,13 @@ fn warn_of_gaps(before: &MirrorReport, terminal: &mut Terminal<'_>) {
         return;
     }
     match before.sync_age_ms {
-        Some(ms) => terminal
-            .row(format_args!("The topics, settings and groups' offsets were last copied {} s ago.", ms / 1_000)),
-        None => warn(terminal, "it is unknown when the topics, settings and groups' offsets were last copied"),
+        Some(ms) => terminal.row(format_args!(
+            "The topics, settings, groups' offsets and any ACLs were last copied {} s ago.",
+            ms / 1_000
+        )),
+        None => {
+            warn(terminal, "it is unknown when the topics, settings, groups' offsets and any ACLs were last copied")
+        }
     }
     let stale =
         before.active_groups.iter().filter(|(_, topics)| topics.iter().any(|name| before.topics.contains_key(name)));

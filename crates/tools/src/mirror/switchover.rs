@@ -17,7 +17,7 @@ use super::reverse::{Reversal, await_mirroring};
 use super::wait::{Interrupt, poll};
 use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_state, require_visible, settings};
 use crate::argparse::Parsed;
-use crate::client::consumer::LATEST;
+use crate::client::consumer::{EARLIEST, LATEST};
 use crate::moves::counted;
 use crate::terminal::Terminal;
 
@@ -236,6 +236,7 @@ impl Switchover<'_> {
             if !self.can_fence {
                 std::thread::sleep(QUIET_TIME);
             }
+            self.require_deletions(&mirror)?;
             groups.require_stable(&mut self.source.client, &mirror)?;
             require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
@@ -267,6 +268,26 @@ impl Switchover<'_> {
             mirror.partitions().map(|(name, number, p)| ((name.to_owned(), number), p.high_watermark.0)).collect();
         require_equal(&self.source_ends(&mirror)?, &ends)?;
         Ok((mirror, ends))
+    }
+
+    /// Fails while a copy still serves records that the source has deleted.
+    fn require_deletions(&mut self, mirror: &MirrorReport) -> Result<(), String> {
+        if !MirrorSettings::parse(&settings::stored(mirror))?.follows_log_start() {
+            return Ok(());
+        }
+        let wanted = Vec::from_iter(mirror.partitions().map(|(name, number, _)| ((name.to_owned(), number), EARLIEST)));
+        let starts = self.source.client.offsets(&wanted, false);
+        for ((key, _), (name, number, copy)) in wanted.iter().zip(mirror.partitions()) {
+            let start = starts.get(key).and_then(|found| Some(found.as_ref().ok()?.offset));
+            if start.is_none_or(|start| start > copy.log_start.0) {
+                return Err(format!(
+                    "{name}-{number} starts at {} on the source and at {} here",
+                    or_unknown(start),
+                    copy.log_start
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the ends of these topics on the source, unless a write or a transaction is in progress.

@@ -175,6 +175,13 @@ fn shorter_tombstones() -> Verdict {
     let (sites, partition) = (&mut mirrored("log.cleaner.delete.retention.ms=86400000\n", &[])?, (COMPACTED, 0));
     sites.write(Source, partition, 5)?;
     sites.converge()?;
+    sites.eventually(|sites| {
+        sites.write(Source, partition, 1)?;
+        sites.rig.run(1_000);
+        let copy = &sites.report(Destination).topics[COMPACTED].partitions[&0];
+        ensure!(copy.last_stable_offset < copy.high_watermark, "the copy has no open transaction");
+        Ok(())
+    })?;
     sites.command(Destination, Action::Pause(None))?;
     sites.on(Source).alter_config((2, COMPACTED), "delete.retention.ms", Some("20000"));
     for _ in 0..10 {
@@ -186,6 +193,7 @@ fn shorter_tombstones() -> Verdict {
     sites.eventually(|sites| {
         let copy = sites.report(Destination).topics[COMPACTED].partitions[&0].clone();
         ensure!(copy.problem.as_ref().is_some_and(|why| why.contains("behind for longer")), "the copy is {copy:?}");
+        ensure!(!copy.is_recoverable, "a recovery could commit an aborted transaction");
         Ok(())
     })
 }
