@@ -16,6 +16,8 @@ use crate::partition::{FollowerAppend, Partition, Role};
 /// The leader stops fetching while its followers lack this much, or a first copy would push them out of the ISR.
 const UNREPLICATED_BYTES_MAX: u64 = 32 << 20;
 const LAG_SAMPLES_MAX: usize = 32;
+/// A fetch without a usable response for this long has stalled, as with a full disk or a frozen process.
+const STALL_MS: i64 = 5_000;
 
 /// Who may append to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,22 +68,35 @@ pub struct LagClock {
     samples: Vec<(Offset, i64)>,
     /// The records that the next response shows may be this old.
     absent_since_ms: Option<i64>,
+    answered_ms: Option<i64>,
+    /// The start and the end of a stall. It counts for another [`STALL_MS`], because the first response may have waited in the socket.
+    stall: Option<(i64, i64)>,
 }
 
 impl LagClock {
     pub fn absent_since(ms: i64) -> Self {
-        LagClock { samples: Vec::new(), absent_since_ms: Some(ms) }
+        LagClock { samples: Vec::new(), absent_since_ms: Some(ms), answered_ms: None, stall: None }
     }
 
     /// The source has last answered at this time.
     pub fn interrupt(&mut self, answered_ms: i64) {
-        self.absent_since_ms.get_or_insert(answered_ms);
+        self.absent_since_ms.get_or_insert(self.stall.map_or(answered_ms, |(start_ms, _)| start_ms));
+    }
+
+    /// A response has had the partition, or has shown that the source had nothing new.
+    pub fn on_answer(&mut self, ms: i64) {
+        let ms = self.answered_ms.map_or(ms, |last_ms| ms.max(last_ms));
+        match self.answered_ms.replace(ms) {
+            Some(last_ms) if ms - last_ms > STALL_MS => self.stall = Some((last_ms, ms)),
+            _ => self.stall = self.stall.filter(|(_, end_ms)| ms - end_ms <= STALL_MS),
+        }
     }
 
     fn observe(&mut self, source_end: Offset, committed: Offset, now: Now) {
         self.samples.retain(|(end, _)| *end > committed);
         self.samples.iter_mut().for_each(|(end, _)| *end = source_end.min(*end));
-        let since_ms = self.absent_since_ms.take().unwrap_or(now.mono_ms);
+        self.on_answer(now.mono_ms);
+        let since_ms = self.absent_since_ms.take().or(self.stall.map(|(start_ms, _)| start_ms)).unwrap_or(now.mono_ms);
         if source_end <= self.samples.last().map_or(committed, |(end, _)| *end) {
             return;
         }
@@ -156,6 +171,10 @@ impl Partition {
         let Role::Leader(leader) = &mut self.role else { return None };
         self.leader_log_start = LeaderStart::requested(Offset::NONE);
         std::mem::replace(&mut leader.source, source)
+    }
+
+    pub fn source_mut(&mut self) -> Option<&mut SourceFetch> {
+        if let Role::Leader(leader) = &mut self.role { leader.source.as_deref_mut() } else { None }
     }
 
     /// The broker from which this replica fetches: its leader, or the source's.
@@ -275,6 +294,19 @@ impl Partition {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stall_counts_as_lag_even_after_a_stale_response_but_idleness_does_not() {
+        let at = |mono_ms| Now { mono_ms, wall_ms: 0 };
+        for (is_idle, expected_ms) in [(false, 60_010), (true, 0)] {
+            let mut clock = LagClock::absent_since(0);
+            clock.observe(Offset(1), Offset(1), at(0));
+            (1..60).filter(|_| is_idle).for_each(|second| clock.on_answer(second * 1_000));
+            clock.observe(Offset(1), Offset(1), at(60_000));
+            clock.observe(Offset(9), Offset(1), at(60_010));
+            assert_eq!(clock.lag_ms(Offset(1), at(60_010)), expected_ms);
+        }
+    }
 
     #[test]
     fn the_lag_counts_from_the_last_contact_and_never_looks_shorter_than_it_is() {

@@ -155,10 +155,11 @@ impl PartitionCopy {
     }
 
     /// Keeps what the fetch has learned, because a new leader epoch drops it.
-    fn note_progress(&mut self, replicas: &Replicas) {
+    fn note_progress(&mut self, replicas: &mut Replicas) {
         let Some((end, answered_ms)) = replicas.source_answer(self.key) else { return };
-        let partition = replicas.get(self.key).expect("it has a source");
-        let fetch = partition.source().expect("it has answered");
+        let partition = replicas.get_mut(self.key).expect("it has a source");
+        let fetch = partition.source_mut().expect("it has answered");
+        fetch.lag.on_answer(answered_ms);
         (self.lag, self.may_miss_tombstones) = (fetch.lag.clone(), fetch.may_miss_tombstones);
         self.lag.interrupt(answered_ms);
         (self.source_end, self.is_suspect) = (end, false);

@@ -47,6 +47,8 @@ pub(super) struct GroupSync {
     queue: BTreeMap<Group, Target>,
     /// The first problem. The other groups are still copied.
     problem: Option<String>,
+    /// Unchanged offsets are written too, or they could expire right after a failover. Those of share groups do not expire.
+    renews: bool,
 }
 
 /// Returns the id of a topic that this mirror is copying.
@@ -79,13 +81,13 @@ fn retain(offsets: &mut Offsets, mut keeps: impl FnMut(&str, i32, &mut GroupOffs
 }
 
 impl GroupSync {
-    pub fn begin(source: &SourceMetadata, cx: &mut Context<'_>) -> Self {
+    pub fn begin(source: &SourceMetadata, renews: bool, cx: &mut Context<'_>) -> Self {
         let brokers = Vec::from_iter(source.brokers.values().cloned().map(Target::Source));
         let mut responses: Vec<_> =
             brokers.iter().map(|to| cx.ask(to.clone(), Outgoing::new(ListGroupsRequest::default()))).collect();
         let rights = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
         responses.push(cx.ask(brokers[0].clone(), Outgoing::new(rights)));
-        GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None }
+        GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None, renews }
     }
 
     pub fn poll(&mut self, findings: &mut Findings, cx: &mut Context<'_>) -> Progress {
@@ -173,7 +175,8 @@ impl GroupSync {
                 group.read_result(ours).map_err(|why| format!("this cluster does not return those of a group ({why})"))
             };
             let Some(local) = (!source.is_empty()).then(local).and_then(|result| self.note(result)) else { continue };
-            retain(&mut source, |topic, partition, offset| !has_offset(&local, topic, partition, offset));
+            let renews = self.renews && !group.is_share;
+            retain(&mut source, |topic, partition, offset| renews || !has_offset(&local, topic, partition, offset));
             differences.extend((!source.is_empty()).then_some(Difference { group, source, local }));
         }
         if !differences.is_empty() {
@@ -185,10 +188,11 @@ impl GroupSync {
     fn write(&mut self, differences: Vec<Difference>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
         let (report, mut groups) = (cx.merge_reports(responses), Vec::new());
         for Difference { group, mut source, local } in differences {
+            let renews = self.renews && !group.is_share;
             retain(&mut source, |topic, partition, offset| {
                 let is_bounded =
                     copied_topic(topic, cx).and_then(|id| self.note(bound(offset, (topic, id), partition, &report)));
-                is_bounded == Some(true) && !has_offset(&local, topic, partition, offset)
+                is_bounded == Some(true) && (renews || !has_offset(&local, topic, partition, offset))
             });
             if !source.is_empty() {
                 let at = |topic: &str, partition| Some(local.get(topic)?.get(partition)?.offset);

@@ -16,6 +16,7 @@ const HURRY_MS: i64 = 100;
 const HURRIED_ROUNDS: u32 = 10;
 /// Elections make single rounds fail, so a problem is reported once it has lasted this long.
 const PATIENCE_MS: i64 = 2_000;
+const RENEWAL_MS: i64 = 3_600_000;
 
 /// The progress of one part of a round. An error says why it has not copied everything.
 pub(super) type Progress = Poll<Result<(), String>>;
@@ -42,6 +43,8 @@ pub(super) struct Rounds {
     round: Option<Round>,
     ended_ms: Option<i64>,
     count: usize,
+    /// No round has written the unchanged offsets since this time.
+    renewed_ms: Option<i64>,
     hurried_rounds: u32,
     /// The start of the last round without a problem, and of the first one after it.
     complete_ms: Option<i64>,
@@ -90,17 +93,20 @@ impl Rounds {
         self.next_ms(cx)
     }
 
-    fn begin(&self, began_ms: i64, source: &mut Source, cx: &mut Context<'_>) -> Option<Round> {
+    fn begin(&mut self, began_ms: i64, source: &mut Source, cx: &mut Context<'_>) -> Option<Round> {
         let (target, metadata) = (source.any_broker(), source.metadata_since(began_ms)?);
         let first = cx.world.image.brokers.values().find(|broker| broker.is_active());
         let is_first = first.is_some_and(|broker| broker.id == cx.world.config.node_id);
         // After an outage, the cleaner must not meet the backlog with outdated settings.
         let is_routine = self.hurried_rounds == 0 && self.count > 0 && cx.now_ms() - began_ms < PATIENCE_MS;
         let turn = is_routine.then_some(self.count);
+        let retention_ms = i64::from(cx.world.config.offsets_retention_minutes) * 60_000;
+        let renews = cx.now_ms() - *self.renewed_ms.get_or_insert(began_ms) > RENEWAL_MS.min(retention_ms / 10);
+        self.renewed_ms.take_if(|_| renews);
         Some(Round {
             topics: is_first.then(|| TopicSync::begin(target.clone(), turn, cx)),
             acls: (is_first && !cx.settings.acls.is_empty()).then(|| AclSync::begin(target, cx)),
-            groups: (!cx.settings.groups.is_empty()).then(|| GroupSync::begin(metadata, cx)),
+            groups: (!cx.settings.groups.is_empty()).then(|| GroupSync::begin(metadata, renews, cx)),
             findings: Findings::default(),
         })
     }

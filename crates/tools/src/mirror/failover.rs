@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use metadata::mirror::{Action, Cut, MirrorReport, PartitionReport, PartitionState, TopicReport};
+use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, TopicReport};
 
 use super::groups::GroupOffsets;
 use super::output::{grouped, listed, or_unknown, warn};
@@ -83,6 +83,10 @@ fn print_cuts(mirror: &MirrorReport, terminal: &mut Terminal<'_>) {
     terminal.row("The source may have accepted more records after its last answer.");
 }
 
+fn is_halted(topic: &TopicReport) -> bool {
+    topic.partitions.values().any(|p| matches!(p.state, PartitionState::Paused | PartitionState::Failed))
+}
+
 /// A stopped mirror reports no problems, so this is the last chance to name them.
 fn warn_of_gaps(before: &MirrorReport, terminal: &mut Terminal<'_>) {
     if !before.topics.values().any(is_copy) {
@@ -106,6 +110,15 @@ fn warn_of_gaps(before: &MirrorReport, terminal: &mut Terminal<'_>) {
             format_args!("these groups have members here, so they lack the source's later offsets: {stale}"),
         );
     }
+    let halted = listed(before.topics.iter().filter(|(_, topic)| is_halted(topic)).map(|(name, _)| name));
+    if !halted.is_empty() {
+        warn(
+            terminal,
+            format_args!(
+                "these topics were paused or had failed, so their records and groups' offsets are older: {halted}"
+            ),
+        );
+    }
     let failed = before.partitions().filter(|(.., p)| p.state != PartitionState::Connecting);
     let failed = failed.filter_map(|(name, number, p)| Some((format!("{name}-{number}"), p.problem.clone()?)));
     for problem in before.problems.iter().chain(&grouped(failed.chain(before.topic_problems.clone()))) {
@@ -121,8 +134,7 @@ fn warn_of_compaction(
     terminal: &mut Terminal<'_>,
 ) {
     // The last lag of a partition that has stopped copying is out of date.
-    let is_halted = |p: &PartitionReport| matches!(p.state, PartitionState::Paused | PartitionState::Failed);
-    let was_halted = |name: &str| before.topics.get(name).is_some_and(|topic| topic.partitions.values().any(is_halted));
+    let was_halted = |name: &str| before.topics.get(name).is_some_and(is_halted);
     let mut behind = Vec::from_iter(
         cuts(mirror).filter(|(name, _, cut)| lag(cut) != Some(0) || was_halted(name)).map(|(name, ..)| name.clone()),
     );

@@ -103,6 +103,7 @@ impl ResponseHandler<'_> {
         } else if let Some(ends) = diverging_epoch(data) {
             return self.halt(key, Halt::Diverged(replica.partition.divergence_point(ends)), world);
         } else if let Err(backoff) = self.reserve_room(&replica, bytes.len(), world) {
+            replica.partition.source_mut().into_iter().for_each(|source| source.lag.interrupt(world.now.mono_ms));
             return backoff;
         }
         let partition = &mut replica.partition;
