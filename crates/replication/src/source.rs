@@ -126,7 +126,7 @@ pub struct SourceFetch {
     pub unconfirmed: Option<BatchHeader>,
     /// The source has contradicted this log before, so a gap in the place of that batch does not count as a confirmation.
     pub is_suspect: bool,
-    /// The operator has accepted [`Halt::MissedTombstones`]. That lasts until the copy has caught up.
+    /// The operator has accepted [`Halt::MissedTombstones`]. That lasts until this fetch has caught up or stalls.
     pub may_miss_tombstones: bool,
     /// The source's own `delete.retention.ms`. The copy's may be outdated or local.
     pub delete_retention_ms: Option<i64>,
@@ -205,6 +205,8 @@ impl Partition {
         let (asked, end, config) = (self.upstream_position().offset, self.log.end_offset(), self.log.config());
         let Role::Leader(leader) = &mut self.role else { return Ok(&[]) };
         let Some(source) = &mut leader.source else { return Ok(&[]) };
+        source.may_miss_tombstones &=
+            source.last_answer.is_none_or(|(known_end, ms)| known_end > end && now.mono_ms - ms <= STALL_MS);
         // The records that have come since a response which left some behind may be as old as that response.
         if let Some((known_end, ms)) = source.last_answer.replace((source_end, now.mono_ms))
             && known_end > end
@@ -229,7 +231,6 @@ impl Partition {
         }
         source.lag.observe(source_end, self.high_watermark, now);
         let lag_ms = source.lag.lag_ms(end, now);
-        source.may_miss_tombstones &= lag_ms > 0;
         let is_overdue = lag_ms > source.delete_retention_ms.map_or(0, |ms| ms.min(config.delete_retention_ms));
         if is_overdue && !source.may_miss_tombstones && self.log.size_bytes() > 0 && has_cleaned_offsets(rest, end) {
             return Err(source.delete_retention_ms.map_or(Halt::NeedsDeleteRetention, |_| Halt::MissedTombstones));

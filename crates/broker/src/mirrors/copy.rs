@@ -160,7 +160,7 @@ impl PartitionCopy {
         let partition = replicas.get_mut(self.key).expect("it has a source");
         let fetch = partition.source_mut().expect("it has answered");
         fetch.lag.on_answer(answered_ms);
-        (self.lag, self.may_miss_tombstones) = (fetch.lag.clone(), fetch.may_miss_tombstones);
+        self.lag = fetch.lag.clone();
         self.lag.interrupt(answered_ms);
         (self.source_end, self.is_suspect) = (end, false);
     }
@@ -239,7 +239,7 @@ impl PartitionCopy {
             leader_epoch,
             unconfirmed: known.and_then(|(_, header)| header),
             is_suspect: self.is_suspect,
-            may_miss_tombstones: self.may_miss_tombstones,
+            may_miss_tombstones: std::mem::take(&mut self.may_miss_tombstones),
             delete_retention_ms: self.delete_retention_ms.take(),
             follows_log_start: cx.settings.follows_log_start(),
             last_answer: None,

@@ -1,10 +1,11 @@
 //! Keeps groups from skipping records when a log continues with another cluster's. No failure here may hold up a failover.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use metadata::mirror::MirrorReport;
+use metadata::mirror::{MirrorReport, MirrorSettings};
 
 use super::output::{grouped, listed, warn};
+use super::settings;
 use crate::client::consumer::TopicPartition;
 use crate::client::groups::{Committer, GroupListing};
 use crate::client::{Client, ClientError};
@@ -48,21 +49,6 @@ impl GroupOffsets {
         active.map(|(group, _)| group.group_id.as_str()).collect()
     }
 
-    /// Fails while a transaction has offsets for a mirror's topics, because its output may go to other topics.
-    pub fn require_stable(&self, client: &mut Client, mirror: &MirrorReport) -> Result<(), String> {
-        for (GroupListing { group_id: id, .. }, offsets) in self.0.iter().filter(|(group, _)| !is_share(group)) {
-            let topics = BTreeSet::from_iter(offsets.keys().map(|(topic, _)| topic.as_str()));
-            let read = mirror.partitions().filter(|(name, ..)| topics.is_empty() || topics.contains(name));
-            let keys = Vec::from_iter(read.map(|(name, number, _)| (name.to_owned(), number)));
-            if !keys.is_empty()
-                && client.has_pending_offsets(id, &keys).map_err(|error| format!("group {id}: {error}"))?
-            {
-                return Err(format!("a transaction with offsets of the group {id} is open"));
-            }
-        }
-        Ok(())
-    }
-
     /// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps
     /// dead members for their session timeout.
     pub fn require_lowerable(&self, client: &mut Client, limits: &Offsets) -> Result<(), String> {
@@ -102,6 +88,24 @@ impl GroupOffsets {
             warn(terminal, format_args!("these groups have offsets beyond the cut, and can skip records: {line}"));
         }
     }
+}
+
+/// Fails while a transaction has offsets for a mirror's topics, because its output may go to other topics.
+pub fn require_stable(client: &mut Client, mirror: &MirrorReport) -> Result<(), String> {
+    let selection = MirrorSettings::parse(&settings::stored(mirror))?.groups;
+    let keys = Vec::from_iter(mirror.partitions().map(|(name, number, _)| (name.to_owned(), number)));
+    if selection.is_empty() || keys.is_empty() {
+        return Ok(());
+    }
+    let groups = client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+    for GroupListing { group_id: id, .. } in
+        groups.iter().filter(|group| !is_share(group) && selection.contains(&group.group_id))
+    {
+        if client.has_pending_offsets(id, &keys).map_err(|error| format!("group {id}: {error}"))? {
+            return Err(format!("a transaction with offsets of the group {id} is open"));
+        }
+    }
+    Ok(())
 }
 
 fn offsets_of(client: &mut Client, group: &GroupListing) -> Result<Offsets, ClientError> {

@@ -11,7 +11,7 @@ use metadata::mirror::{Action, MirrorReport, MirrorSettings, PartitionState, Que
 use protocol::wire::Uuid;
 
 use super::failover::{await_stop, cuts};
-use super::groups::{GroupOffsets, Offsets};
+use super::groups::{GroupOffsets, Offsets, require_stable};
 use super::output::{grouped, listed, or_unknown, warn};
 use super::reverse::{Reversal, await_mirroring};
 use super::wait::{Interrupt, poll};
@@ -94,10 +94,10 @@ impl Switchover<'_> {
         let mut fenced_at = None;
         if needs_stop {
             let interrupt = Interrupt::on_signals();
-            let drained = self.prepare(&interrupt, terminal).and_then(|groups| {
+            let drained = self.prepare(&interrupt, terminal).and_then(|()| {
                 fenced_at =
                     (self.can_fence && !mirror.topics.keys().any(|name| self.was_fenced(name))).then(Instant::now);
-                self.drain(&groups, &interrupt)
+                self.drain(&interrupt)
             });
             let drained = drained.map_err(|why| self.undo(&why))?;
             mirror.topics.extend(drained.topics);
@@ -162,8 +162,8 @@ impl Switchover<'_> {
         Ok(reversal)
     }
 
-    /// Does all that can be done while producers still write, and returns the source's groups.
-    fn prepare(&mut self, interrupt: &Interrupt, terminal: &mut Terminal<'_>) -> Result<GroupOffsets, String> {
+    /// Does all that can be done while producers still write.
+    fn prepare(&mut self, interrupt: &Interrupt, terminal: &mut Terminal<'_>) -> Result<(), String> {
         self.destination.query(Query { refreshes: true, ..Query::default() })?;
         let mirror = interrupt.poll(self.time_left().min(RECHECK_TIME), || {
             require_healthy(self.scope.narrow(self.destination.mirror()?))
@@ -196,8 +196,7 @@ impl Switchover<'_> {
                 Some((name, number, p)) => Err(format!("the lag of {name}-{number} is still {}", or_unknown(p.lag()))),
                 None => Ok(()),
             }
-        })?;
-        Ok(groups)
+        })
     }
 
     /// Returns the selected copies if they follow the source and have all of its topics and partitions. Each has the source's id.
@@ -227,7 +226,7 @@ impl Switchover<'_> {
     }
 
     /// Stops the writes, and waits until the copies have all records and the groups' last offsets.
-    fn drain(&mut self, groups: &GroupOffsets, interrupt: &Interrupt) -> Result<MirrorReport, String> {
+    fn drain(&mut self, interrupt: &Interrupt) -> Result<MirrorReport, String> {
         // A refusal of the first Fence is final, so it is not left to the retries below.
         let mirror = interrupt.poll(self.time_left(), || self.copies())?;
         self.fence(&mirror)?;
@@ -237,7 +236,7 @@ impl Switchover<'_> {
                 std::thread::sleep(QUIET_TIME);
             }
             self.require_deletions(&mirror)?;
-            groups.require_stable(&mut self.source.client, &mirror)?;
+            require_stable(&mut self.source.client, &mirror)?;
             require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
             if later == ends { require_healthy(mirror) } else { Err("producers still write to the source".to_owned()) }

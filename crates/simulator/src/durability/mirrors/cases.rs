@@ -167,6 +167,17 @@ fn missed_tombstones() -> Verdict {
         sites.recover(partition)?;
         ensure!(copy(sites).lag() == Some(0), "the copy does not recover");
         Ok(())
+    })?;
+    sites.command(Destination, Action::Pause(None))?;
+    for _ in 0..10 {
+        sites.write(Source, partition, 6)?;
+        sites.end_transactions(Source, partition)?;
+        sites.rig.run(3_000);
+    }
+    sites.command(Destination, Action::Resume(None))?;
+    sites.eventually(|sites| {
+        ensure!(copy(sites).state == PartitionState::Failed, "one recovery has covered a second outage");
+        Ok(())
     })
 }
 
