@@ -168,6 +168,7 @@ impl PartitionCopy {
     pub fn step(&mut self, source: &mut Source, replicas: &mut Replicas, cx: &mut Context<'_>) -> Step {
         let now = cx.world.now;
         if cx.world.image.mirrors.topics[&self.key.topic_id].state != TopicState::Mirroring {
+            (self.consent, self.may_miss_tombstones) = (None, false);
             self.restart(replicas, now);
             return Step::WaitMs(IDLE_MS);
         }

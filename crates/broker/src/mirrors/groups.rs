@@ -8,7 +8,9 @@ use std::task::Poll;
 
 use coordinator::OFFSETS_TOPIC;
 use metadata::mirror::{MirrorReport, PartitionState, TopicState};
-use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, ListGroupsRequest, ListGroupsResponse};
+use protocol::messages::{
+    DescribeClusterRequest, DescribeClusterResponse, ListGroupsRequest, ListGroupsResponse, MetadataResponse,
+};
 use protocol::wire::Uuid;
 use security::acl::Operation;
 
@@ -16,7 +18,7 @@ use super::Outcome;
 use super::offsets::{Group, GroupOffset, Offsets};
 use super::requests::{Context, ResponseSlot, Target, check_code};
 use super::rounds::{Findings, Progress};
-use super::source::SourceMetadata;
+use super::source::{SourceMetadata, metadata_request};
 use crate::links::Outgoing;
 
 const BATCH_GROUPS: usize = 200;
@@ -30,7 +32,7 @@ struct Difference {
 
 /// The entries of a phase belong to its responses, in the same order.
 enum Phase {
-    /// A further response has the user's rights on the source.
+    /// Two further responses have the user's rights on the source, and the leaders of its offsets topic.
     Listing(Vec<Target>),
     /// Each group has the source's response, and then the local one.
     Reading(Vec<Group>),
@@ -68,6 +70,15 @@ fn check_rights(slot: &ResponseSlot) -> Result<(), String> {
     }
 }
 
+/// No broker lists the groups of an offline partition. The topic has no partitions in the response if it is missing or hidden.
+fn check_coordinators(slot: &ResponseSlot) -> Result<(), String> {
+    let response: MetadataResponse<'_> = slot.decode()?;
+    match response.topics.iter().flat_map(|topic| &topic.partitions).find(|partition| partition.leader_id < 0) {
+        Some(partition) => Err(format!("the source's {OFFSETS_TOPIC}-{} has no leader", partition.partition_index)),
+        None => Ok(()),
+    }
+}
+
 fn has_offset(offsets: &Offsets, topic: &str, partition: i32, wanted: &GroupOffset) -> bool {
     let found = offsets.get(topic).and_then(|partitions| partitions.get(&partition));
     found.is_some_and(|found| (found.offset, &found.metadata) == (wanted.offset, &wanted.metadata))
@@ -87,6 +98,7 @@ impl GroupSync {
             brokers.iter().map(|to| cx.ask(to.clone(), Outgoing::new(ListGroupsRequest::default()))).collect();
         let rights = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
         responses.push(cx.ask(brokers[0].clone(), Outgoing::new(rights)));
+        responses.push(cx.ask(brokers[0].clone(), metadata_request(Some(vec![OFFSETS_TOPIC.to_owned()]))));
         GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None, renews }
     }
 
@@ -98,6 +110,7 @@ impl GroupSync {
         match std::mem::replace(&mut self.phase, Phase::Writing(Vec::new())) {
             Phase::Listing(brokers) => {
                 self.note(check_rights(&responses[brokers.len()]));
+                self.note(check_coordinators(&responses[brokers.len() + 1]));
                 for (broker, slot) in brokers.iter().zip(&responses) {
                     let result = self.enqueue(broker, slot, cx);
                     self.note(result);

@@ -1,11 +1,12 @@
 //! One side of a mirror: the connection, the commands, and the waiting for their effects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
 use metadata::mirror::{Action, Command, CommandResult, MirrorReport, Query, Report, Wire};
 use protocol::error::ErrorCode;
+use protocol::wire::Uuid;
 
 use super::output::grouped;
 use super::reports::{ReportReader, UNSUPPORTED};
@@ -181,6 +182,15 @@ impl Cluster {
             .into_iter()
             .filter_map(|(name, values)| has_word(&values).then_some(name))
             .collect())
+    }
+
+    /// Removes the fences that a failed command has asked for. Another destination's command may have fenced a topic first.
+    pub(super) fn undo_fences(&mut self, mut ids: BTreeSet<Uuid>, destination: &str) -> Result<(), String> {
+        let _ = self.await_metadata();
+        for topic in self.report()?.topics.values().filter(|t| t.is_fenced && t.fence_destination != destination) {
+            ids.remove(&topic.id);
+        }
+        self.send(Action::Unfence(Some(Vec::from_iter(ids)))).map(|()| drop(self.await_metadata()))
     }
 
     /// Returns the effective settings of these topics.

@@ -10,13 +10,14 @@ use protocol::{LeaderEpoch, Offset};
 use security::acl::{AclFilter, Permission, ResourceType};
 
 use super::failover::{cuts, require_stopped};
-use super::groups::{GroupOffsets, Offsets};
+use super::groups::{GroupOffsets, Offsets, require_stable};
 use super::output::{grouped, listed, warn};
 use super::reverse::{Reversal, await_mirroring};
 use super::wait::Interrupt;
 use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_visible, settings};
 use crate::argparse::Parsed;
 use crate::client::Topic;
+use crate::client::groups::OFFSETS_TOPIC;
 use crate::invocation::shell_option;
 use crate::moves::counted;
 use crate::terminal::Terminal;
@@ -216,13 +217,18 @@ fn stop_writes(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
     let open = pending.topics.iter().filter(|(name, _)| !before.topics.get(*name).is_some_and(|own| own.is_fenced));
-    let ids = Vec::from_iter(open.map(|(_, topic)| topic.source_id));
+    let ids = BTreeSet::from_iter(open.map(|(_, topic)| topic.source_id));
     let groups = GroupOffsets::read(&mut old.client, terminal);
     let interrupt = Interrupt::on_signals();
     let wait = |old: &mut Cluster, timeout| {
         interrupt.poll(timeout, || {
             let report = old.report()?;
             pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))?;
+            // No broker lists the groups of an offline partition.
+            if old.topics()?.get(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions.values().any(|p| p.leader < 0)) {
+                return Err(format!("a partition of {OFFSETS_TOPIC} has no leader"));
+            }
+            require_stable(&mut old.client, pending)?;
             groups.require_lowerable(&mut old.client, limits)
         })
     };
@@ -232,7 +238,7 @@ fn stop_writes(
         let _ = terminal.out.flush();
         wait(old, timeout)
     });
-    result.map_err(|why| match old.send(Action::Unfence(Some(ids))) {
+    result.map_err(|why| match old.undo_fences(ids, &given[SOURCE_CLUSTER_ID]) {
         Ok(()) => format!("{why}. Nothing has changed"),
         Err(error) => format!("{why}. The topics stay read-only, because {error}"),
     })

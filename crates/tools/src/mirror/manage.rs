@@ -130,8 +130,14 @@ pub fn set_state(
 }
 
 pub fn delete(cluster: &mut Cluster, terminal: &mut Terminal<'_>) -> Result<(), String> {
-    cluster.mirror()?;
+    let has_acls = cluster.mirror()?.setting(ACLS_INCLUDE).is_some_and(|patterns| !patterns.is_empty());
     cluster.send(Action::Delete)?;
+    if has_acls {
+        warn(
+            terminal,
+            "the copied ACLs are now this cluster's own, so a new mirror would not revoke them; remove them before you mirror again",
+        );
+    }
     terminal.row(format_args!(
         "Deleted the mirror {}. Its topics stay, and their old source can no longer fail back.",
         cluster.name

@@ -332,8 +332,8 @@ impl Switchover<'_> {
 
     /// Removes this run's fences, and returns the error to print. An earlier run may have sent a Stop, so its fences stay.
     fn undo(&mut self, why: &str) -> String {
-        let (ids, why) = (Vec::from_iter(self.fenced.iter().copied()), why.trim_end_matches('.'));
-        let unfence = || self.source.send(Action::Unfence(Some(ids))).map(|()| drop(self.source.await_metadata()));
+        let why = why.trim_end_matches('.');
+        let unfence = || self.source.undo_fences(self.fenced.clone(), &self.destination.id);
         let remedy = "Run the command again, or add --cancel";
         match (!self.fenced.is_empty()).then(unfence) {
             Some(Err(error)) => format!("{why}. The source may still refuse writes, because {error}. {remedy}"),
