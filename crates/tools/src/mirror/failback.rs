@@ -81,12 +81,9 @@ pub fn run(
         new.id
     ));
     reversal.warn_if_partial(&forward, terminal);
+    let is_copied = |name| forward.topics.contains_key(name) || reversal.existing.topics.get(name).is_some_and(is_copy);
     let selection = MirrorSettings::parse(&settings::stored(&forward))?;
-    let left = Vec::from_iter(
-        local.keys().filter(|name| selection.selects_topic(name) && !forward.topics.contains_key(*name)),
-    );
-    let left =
-        Vec::from_iter(left.into_iter().filter(|name| !reversal.existing.topics.get(*name).is_some_and(is_copy)));
+    let left = Vec::from_iter(local.keys().filter(|name| selection.selects_topic(name) && !is_copied(*name)));
     if reversal.is_whole && !left.is_empty() {
         warn(
             terminal,
