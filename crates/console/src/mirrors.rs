@@ -44,7 +44,7 @@ fn fetch(session: &mut Session, nodes: &[i32]) -> Result<(BTreeMap<String, Mirro
     Ok((Report::merge(brokers.map(|id| answers.remove(id)?.1)).unwrap_or_default().mirrors, missing))
 }
 
-/// What the overview says about the mirrors.
+/// The mirrors' part of the overview.
 #[derive(Clone, Default)]
 pub struct MirrorHealth {
     /// A sentence for each mirror with a problem.

@@ -19,7 +19,7 @@ const LAG_SAMPLES_MAX: usize = 32;
 /// A fetch without a usable response for this long has stalled, as with a full disk or a frozen process.
 const STALL_MS: i64 = 5_000;
 
-/// Who may append to a partition.
+/// The write access to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Writable,

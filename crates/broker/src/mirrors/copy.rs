@@ -51,7 +51,7 @@ enum Phase {
     Truncating(Truncation),
 }
 
-/// What a step wants next.
+/// The action that follows a step.
 pub(super) enum Step {
     WaitMs(i64),
     /// The local leader epoch has to rise above this one of the source.

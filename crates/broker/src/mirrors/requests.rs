@@ -56,7 +56,7 @@ pub(super) fn check_code(code: i16) -> Result<(), String> {
     if code == 0 { Ok(()) } else { Err(ErrorCode::from_i16(code).name().to_owned()) }
 }
 
-/// What each part of one mirror gets with a call.
+/// The settings, metadata and outbox that the parts of one mirror share.
 pub(super) struct Context<'a> {
     pub cluster_id: &'a str,
     pub mirror: &'a str,

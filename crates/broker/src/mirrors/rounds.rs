@@ -21,7 +21,7 @@ const RENEWAL_MS: i64 = 3_600_000;
 /// The progress of one part of a round. An error says why it has not copied everything.
 pub(super) type Progress = Poll<Result<(), String>>;
 
-/// What a round has found.
+/// The problems and the blocked groups of one round.
 #[derive(Default)]
 pub(super) struct Findings {
     problems: Vec<String>,

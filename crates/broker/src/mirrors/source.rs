@@ -39,7 +39,7 @@ pub(super) struct Source {
     metadata: Option<SourceMetadata>,
     request: Option<ResponseSlot>,
     asked_ms: i64,
-    /// Somebody needs metadata that were asked for at this time or later.
+    /// A partition or a round needs metadata that were requested at this time or later.
     wanted_ms: i64,
     failures: usize,
     contact: Contact,

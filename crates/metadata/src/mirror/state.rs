@@ -26,7 +26,7 @@ pub const KEY_PREFIX: &str = "zwirn.mirror.";
 
 type Record = MetadataRecord<'static>;
 
-/// What the operator wants of a mirror topic.
+/// The desired state of a mirror topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TopicState {
     Mirroring,

@@ -24,7 +24,7 @@ pub(crate) fn is_of_failback(entry: &EntryInfo, cut: &Cut) -> bool {
     is_lost_by_leader(entry) && age > 0 && entry.time_ms > cut.time_ms.saturating_sub(skew_ms)
 }
 
-/// What the mirrors know about the entries' topic.
+/// The mirroring history of the entries' topic.
 #[derive(Default)]
 pub struct MirrorHistory {
     /// The topic is or was a copy, so its log start may come from another cluster.
