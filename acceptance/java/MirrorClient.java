@@ -60,6 +60,7 @@ public class MirrorClient {
             case "stop" -> load.stop();
             case "kill" -> load.kill();
             case "begin" -> openTransactions.put(words[1], new Transaction(transactionalProducer(words[1])).write(words[1]));
+            case "begin-offset" -> beginWithOffset(words[1]);
             case "commit", "abort" -> {
                 Transaction transaction = openTransactions.remove(words[1]);
                 transaction.write(words[1]).end(words[0].equals("commit"));
@@ -75,6 +76,15 @@ public class MirrorClient {
             case "check-counts" -> checkCounts();
             default -> throw new IllegalArgumentException(words[0]);
         }
+    }
+
+    /** Opens a transaction that has an offset of the group, but no record. */
+    static void beginWithOffset(String id) {
+        Transaction transaction = new Transaction(transactionalProducer(id));
+        try (Consumer<String, String> consumer = consumer("group.id", GROUP)) {
+            transaction.producer.sendOffsetsToTransaction(Map.of(new TopicPartition(TOPIC, 0), new OffsetAndMetadata(1)), consumer.groupMetadata());
+        }
+        openTransactions.put(id, transaction);
     }
 
     static class Transaction {

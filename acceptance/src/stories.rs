@@ -87,6 +87,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story tiered", true, tiered::story),
     ("story tiered-kafka", true, tiered::on_kafka),
     ("story mirror-drill", true, mirror::drill::story),
+    ("story mirror-guards", true, mirror::guards::story),
     ("story mirror-kafka", true, mirror::kafka::story),
     ("story mirror-zookeeper", true, mirror::zookeeper::story),
     ("story monitoring", false, monitoring::story),

@@ -192,6 +192,14 @@ groups:
           summary: "Mirror {{ $labels.mirror }} cannot copy {{ $value }} of its partitions"
           action: zwirn mirror describe --failed gives the reason and the remedy.
 
+      - alert: KafkaMirrorPaused
+        expr: sum by (job, mirror) (zwirn_mirror_partitions{state="paused"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} has {{ $value }} paused partitions"
+          action: A failover would lose everything since the pause. zwirn mirror resume continues the copying.
+
       - alert: KafkaMirrorIncomplete
         expr: max by (job, mirror) (zwirn_mirror_failed_topics + zwirn_mirror_problems) > 0
         for: 5m

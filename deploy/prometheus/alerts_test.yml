@@ -47,6 +47,8 @@ tests:
         values: 0x10 1x10
       - series: zwirn_mirror_partitions{mirror="dr",state="failed"}
         values: 0x10 1x10
+      - series: zwirn_mirror_partitions{mirror="dr",state="paused"}
+        values: 0x10 1x10
       - series: zwirn_mirror_failed_topics{mirror="dr"}
         values: 0x10 1x10
       - series: zwirn_mirror_partitions{mirror="dr",state="fenced"}
@@ -77,5 +79,6 @@ tests:
           - {labels: '{alertname="KafkaMirrorFallsBehind"}', value: 1}
           - {labels: '{alertname="KafkaMirrorLagUnknown"}', value: 1}
           - {labels: '{alertname="KafkaMirrorPartitionsFailed"}', value: 1}
+          - {labels: '{alertname="KafkaMirrorPaused"}', value: 1}
           - {labels: '{alertname="KafkaMirrorIncomplete"}', value: 1}
           - {labels: '{alertname="KafkaMirrorBlocksWrites"}', value: 1}

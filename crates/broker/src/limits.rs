@@ -128,6 +128,11 @@ pub(crate) fn fetchers_per_leader(config: &NodeConfig) -> u32 {
     config.num_replica_fetchers.clamp(1, FETCHERS_PER_LEADER_MAX).unsigned_abs()
 }
 
+/// Each fetcher waits for a round trip after each response, so a slow link needs several to stay busy.
+pub(crate) fn fetchers_per_source_broker(per_leader: u32) -> u32 {
+    per_leader.max(4)
+}
+
 /// The use of a share of the [`MemoryBudget`], in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryShare {

@@ -44,6 +44,7 @@ pub(crate) fn log_config(topic: &TopicConfig, node: &NodeConfig) -> LogConfig {
         min_compaction_lag_ms: topic.min_compaction_lag_ms,
         max_compaction_lag_ms: topic.max_compaction_lag_ms,
         delete_retention_ms: topic.delete_retention_ms,
+        is_mirrored: false,
         file_delete_delay_ms: topic.file_delete_delay_ms,
         flush_messages: topic.flush_messages.max(1),
         timestamp_type: match topic.message_timestamp_type {

@@ -416,6 +416,7 @@ impl MetadataImage {
             MetadataRecord::RemoveAccessControlEntry(r) => {
                 delta.acls_changed = true;
                 self.acls.remove(r.id);
+                self.mirrors.acls.remove(&r.id);
             }
             other => {
                 delta.credentials_changed = true;

@@ -381,6 +381,10 @@ impl Fetcher {
         (self.session_id, self.not_before_ms) = (old_session, until_ms);
     }
 
+    pub fn hold_until(&mut self, ms: i64) {
+        self.not_before_ms = ms;
+    }
+
     /// Ends the backoff, because the leader is reachable again or has restarted.
     pub fn reset_backoff(&mut self) {
         self.not_before_ms = i64::MIN;

@@ -130,8 +130,11 @@ impl Channel {
             registration: None,
             stream,
             encryption: Encryption::None,
+            reader: match purpose {
+                Purpose::Link { .. } => FrameReader::of_responses(frame_max),
+                Purpose::Conn { .. } => FrameReader::new(frame_max),
+            },
             purpose,
-            reader: FrameReader::new(frame_max),
             output: Output::default(),
             readable: false,
             is_queued: false,

@@ -2,7 +2,7 @@
 //!
 //! A connection owns no memory between frames: the loop reads into a shared buffer and delivers complete frames in
 //! place. The reader keeps only an incomplete frame, in a buffer that grows with the bytes received and takes the
-//! announced length only with a reservation. A queued write may keep either buffer after the delivery.
+//! announced length only with a reservation, or for a response. A queued write may keep either buffer after the delivery.
 
 use std::cmp::min;
 use std::ops::Range;
@@ -18,6 +18,8 @@ pub const GROWTH_BYTES_MIN: usize = 4096;
 const SPARE_BYTES_MIN: usize = 64 * 1024;
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
 const SPARES_MAX: usize = 16;
+/// See [`FrameReader::of_responses`].
+const RESPONSE_STEP_BYTES: usize = 20 << 20;
 
 /// The maximum frame size, and the configuration key that sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,12 +132,18 @@ pub struct FrameReader {
     start: usize,
     filled: usize,
     limit: Limit,
+    has_responses: bool,
 }
 
 impl FrameReader {
     /// `limit` bounds one frame, excluding its length prefix.
     pub fn new(limit: Limit) -> FrameReader {
-        FrameReader { own: Vec::new(), start: 0, filled: 0, limit }
+        FrameReader { own: Vec::new(), start: 0, filled: 0, limit, has_responses: false }
+    }
+
+    /// The node has asked for these frames. While memory is plentiful, each gets its whole buffer at once and is not copied as it grows.
+    pub fn of_responses(limit: Limit) -> FrameReader {
+        FrameReader { has_responses: true, ..FrameReader::new(limit) }
     }
 
     /// The new limit applies from the next frame.
@@ -224,7 +232,11 @@ impl FrameReader {
         }
         // Each further step would leave a freed buffer behind, which the allocator keeps for a while.
         let step = if has_reservation { self.limit.0 + 4 } else { (2 * self.filled).max(GROWTH_BYTES_MIN) };
-        let len = min(wanted, step).max(self.filled + 1);
+        let mut len = min(wanted, step).max(self.filled + 1);
+        if self.has_responses && wanted <= RESPONSE_STEP_BYTES && budget.has_room(2 * wanted) {
+            // A rounded size also fits the next responses.
+            len = len.max(if wanted < SPARE_BYTES_MAX { wanted.next_power_of_two() } else { wanted });
+        }
         if len > GROWTH_BYTES_MIN && !has_reservation && !budget.has_room(len - self.own.len()) {
             return Room::Exhausted;
         }

@@ -28,6 +28,8 @@ pub struct LogConfig {
     pub max_compaction_lag_ms: i64,
     /// `delete.retention.ms`
     pub delete_retention_ms: i64,
+    /// The log may have batches with the delete horizons of another cluster's cleaner.
+    pub is_mirrored: bool,
     /// `file.delete.delay.ms`
     pub file_delete_delay_ms: i64,
     /// `flush.messages`. Fewer than this many acknowledged records are ever unflushed.
@@ -70,6 +72,7 @@ impl Default for LogConfig {
             min_compaction_lag_ms: 0,
             max_compaction_lag_ms: i64::MAX,
             delete_retention_ms: 86_400_000,
+            is_mirrored: false,
             file_delete_delay_ms: 60_000,
             flush_messages: i64::MAX,
             timestamp_type: TimestampType::CreateTime,

@@ -1,15 +1,15 @@
 //! Migrates from a secured Apache Kafka, on which the mirror's user has only the documented rights. A Kafka Streams
 //! application moves across, and Apache Kafka finally starts on the destination's directory.
 
-use super::{Clients, Endpoint, LIMIT, SETTINGS, TOPIC, client_jars, eventually, wait_for_equal_logs, write};
+use super::{
+    AUTHORIZER, Clients, Endpoint, LIMIT, SETTINGS, TOPIC, client_jars, eventually, wait_for_equal_logs, write,
+};
 use crate::batch::Batch;
 use crate::cluster::Cluster;
 use crate::env::{Env, Side, expect};
 use crate::secured::{ADD_ADMIN, Certificates};
 use crate::wire;
 
-const AUTHORIZER: &str =
-    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n";
 const PASSWORD: &str = "mirror-secret";
 const POLICY_VIOLATION: i16 = 44;
 

@@ -1,6 +1,7 @@
 //! The stories of docs/mirroring.md. Their clients and ledger are in `acceptance/java/MirrorClient.java`.
 
 pub mod drill;
+pub mod guards;
 pub mod kafka;
 pub mod zookeeper;
 
@@ -18,6 +19,8 @@ use crate::process::{Dialogue, Output};
 const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 3;
 const LIMIT: Duration = Duration::from_secs(90);
+const AUTHORIZER: &str =
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n";
 const SETTINGS: &str = "offsets.topic.num.partitions=3\ntransaction.state.log.num.partitions=3\n\
                         share.coordinator.state.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
                         auto.create.topics.enable=false\nlog.cleaner.dedupe.buffer.size=8388608\n";

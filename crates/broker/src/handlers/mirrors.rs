@@ -1,6 +1,7 @@
 //! The requests about mirrors: queries in a tagged field of DescribeCluster, and commands in one of CreateTopics.
 
 use ::metadata::controller::{Controller, ControllerResult, run_mirror_command};
+use ::metadata::mirror::settings::SOURCE_CLUSTER_ID;
 use ::metadata::mirror::{Command, CommandResult, MirrorReport, Query, Report, Wire};
 use coordinator::OffsetTopic;
 use protocol::error::ErrorCode;
@@ -34,13 +35,19 @@ pub(crate) fn query(call: &Call<'_>, query: &Query, mirrors: &mut Mirrors, repli
         return refuse(ErrorCode::BrokerNotAvailable, "the node is not a running broker");
     } else if changes && !call.authorize_cluster(Operation::Alter) {
         return refuse(ErrorCode::ClusterAuthorizationFailed, "changing a mirror needs Alter on the cluster");
-    } else if !is_broker && !call.authorize_cluster(Operation::Describe) {
+    } else if (query.with_acls || !is_broker) && !call.authorize_cluster(Operation::Describe) {
         return refuse(ErrorCode::ClusterAuthorizationFailed, "describing mirrors needs Describe on the cluster");
     } else if changes {
         mirrors.on_query(query, &call.world);
     }
     let mut mirrors = mirrors.report(query.mirror.as_deref(), replicas, &call.world);
     mirrors.values_mut().filter(|_| !is_broker).for_each(|mirror| hide_denied(mirror, &rights));
+    let image = call.world.image;
+    for mirror in mirrors.values_mut().filter(|_| query.with_acls && query.mirror.is_some()) {
+        let source = mirror.setting(SOURCE_CLUSTER_ID).map(str::trim);
+        let copied = image.acls.iter().filter(|(id, _)| source.is_some() && image.mirrors.source_of_acl(*id) == source);
+        mirror.copied_acls = copied.map(|(_, acl)| acl.clone()).collect();
+    }
     let report = Report { cluster_id: call.cluster_id.to_owned(), metadata_offset: call.world.offset, mirrors };
     call.respond(&DescribeClusterResponse { unknown_tags: report.to_tags(), ..Default::default() })
 }

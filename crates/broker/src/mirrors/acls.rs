@@ -2,9 +2,9 @@
 
 use std::task::Poll;
 
-use metadata::mirror::{Action, SourceAcl};
+use metadata::mirror::Action;
 use protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
-use security::acl::ANY;
+use security::acl::{ANY, Acl, Host};
 
 use super::requests::{Context, ResponseSlot, Target, check_code};
 use super::rounds::Progress;
@@ -43,12 +43,12 @@ impl AclSync {
             )
         })?;
         let acls = response.resources.iter().flat_map(|resource| {
-            resource.acls.iter().map(|acl| SourceAcl {
+            resource.acls.iter().map(|acl| Acl {
                 resource_type: resource.resource_type,
                 resource_name: resource.resource_name.to_string(),
                 pattern_type: resource.pattern_type,
                 principal: acl.principal.to_string(),
-                host: acl.host.to_string(),
+                host: Host::new(&acl.host),
                 operation: acl.operation,
                 permission: acl.permission_type,
             })

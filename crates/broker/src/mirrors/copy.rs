@@ -21,7 +21,7 @@ use super::fault::Fault;
 use super::requests::{Context, ResponseSlot, Target};
 use super::source::{Source, SourceMetadata};
 use super::topics::settings_request;
-use crate::limits::{MemoryBudget, fetchers_per_leader};
+use crate::limits::{MemoryBudget, fetchers_per_leader, fetchers_per_source_broker};
 use crate::links::Outgoing;
 use crate::replicas::{Reader, Replicas, SourceRoute};
 use crate::world::World;
@@ -204,8 +204,8 @@ impl PartitionCopy {
         }
         let (leader, epoch) = topic.leaders.get(&self.key.partition).ok_or(Fault::TopicMissing)?;
         let peer = metadata.brokers.get(leader).filter(|_| epoch.is_known()).ok_or(no_leader)?.clone();
-        let fetchers =
-            image.mirrors.settings.len() * metadata.brokers.len() * fetchers_per_leader(cx.world.config) as usize;
+        let per_broker = fetchers_per_source_broker(fetchers_per_leader(cx.world.config));
+        let fetchers = image.mirrors.settings.len() * metadata.brokers.len() * per_broker as usize;
         let share = (MemoryBudget::of(cx.world.config).source_fetches() / fetchers).clamp(1 << 20, 1 << 30) as i32;
         let limits = Limits {
             min_bytes: 1,
@@ -213,7 +213,7 @@ impl PartitionCopy {
             partition_max_bytes: settings.fetch_max_bytes,
             response_max_bytes: settings.fetch_response_max_bytes.min(share),
         };
-        Ok((SourceRoute { peer, limits, topic_id: topic.id }, *epoch))
+        Ok((SourceRoute { peer, limits, interval_ms: settings.fetch_interval_ms, topic_id: topic.id }, *epoch))
     }
 
     fn connect(&mut self, metadata: &SourceMetadata, replicas: &mut Replicas, cx: &Context<'_>) -> Result<Step, Fault> {
@@ -242,7 +242,7 @@ impl PartitionCopy {
             is_suspect: self.is_suspect,
             may_miss_tombstones: std::mem::take(&mut self.may_miss_tombstones),
             delete_retention_ms: self.delete_retention_ms.take(),
-            follows_log_start: cx.settings.follows_log_start(),
+            follows_log_start: cx.settings.copied_settings.follows_log_start(),
             last_answer: None,
             lag: self.lag.clone(),
         };

@@ -91,7 +91,7 @@ fn copied_settings(result: &DescribeConfigsResult<'_>, cx: &Context<'_>) -> Resu
     }
     let copied = result.configs.iter().filter(|config| {
         let is_own = config.config_source == ConfigSource::DynamicTopicConfig as i8;
-        (is_own || EFFECTIVE_SETTINGS.contains(&&*config.name)) && cx.settings.copies_setting(&config.name)
+        (is_own || EFFECTIVE_SETTINGS.contains(&&*config.name)) && cx.settings.copied_settings.contains(&config.name)
     });
     Ok(copied.filter_map(|config| Some((config.name.to_string(), config.value.as_deref()?.to_owned()))).collect())
 }
@@ -240,7 +240,8 @@ impl TopicSync {
                 }
             }
             let local = cx.world.image.topic_configs(&topic.name).into_iter().flatten();
-            lacks_partitions(topic, cx) || local.filter(|(key, _)| cx.settings.copies_setting(key)).ne(&topic.settings)
+            lacks_partitions(topic, cx)
+                || local.filter(|(key, _)| cx.settings.copied_settings.contains(key)).ne(&topic.settings)
         });
     }
 }

@@ -166,8 +166,8 @@ impl Controller {
     /// The mirror would undo the change, but a cleaner may have acted on it by then.
     fn check_not_mirrored(&self, target: &ConfigResource, key: &str, value: Option<&str>) -> Result<(), ApiError> {
         let topic = self.image.topic_ids.get(&target.name).filter(|_| target.kind == TOPIC);
-        match topic.filter(|id| self.image.mirrors.copies_setting(**id, key) && self.image.config(target, key) != value)
-        {
+        let is_copied = |id| self.image.mirrors.copied_settings(id).is_some_and(|copied| copied.contains(key));
+        match topic.filter(|id| is_copied(**id) && self.image.config(target, key) != value) {
             None => Ok(()),
             Some(id) => {
                 let mirror = &self.image.mirrors.topics[id].mirror;

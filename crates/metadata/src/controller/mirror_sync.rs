@@ -95,8 +95,8 @@ impl MirrorChange<'_> {
         let old = self.image().topic_configs(&source.name).cloned().unwrap_or_default();
         let check = |new: &BTreeMap<String, String>| self.controller.check_topic_configs(&source.name, new, Some(&old));
         let mut new = old.clone();
-        new.retain(|key, _| !settings.copies_setting(key));
-        let copied = source.settings.clone().into_iter().filter(|(key, _)| settings.copies_setting(key));
+        new.retain(|key, _| !settings.copied_settings.contains(key));
+        let copied = source.settings.clone().into_iter().filter(|(key, _)| settings.copied_settings.contains(key));
         let (effective, others): (Vec<_>, Vec<_>) = copied.partition(|(key, _)| EFFECTIVE_SETTINGS.contains(&&**key));
         new.extend(effective);
         check(&new).map_err(|error| format!("this cluster refuses its settings: {}", reason(error)))?;
@@ -117,10 +117,10 @@ impl MirrorChange<'_> {
     pub fn adopt_grants(&mut self, settings: &MirrorSettings) {
         let image = self.image();
         let is_of_copies = |acl| topics_under(acl, image).map(|id| self.copy(id).is_some()).min() == Some(true);
-        let grants = image
-            .acls
-            .iter()
-            .filter(|(id, acl)| acl.permission == Permission::Allow as i8 && !image.mirrors.acls.contains_key(id));
+        let grants = image.acls.iter().filter(|(id, acl)| {
+            acl.permission == Permission::Allow as i8
+                && !image.mirrors.acls.get(id).is_some_and(|owner| image.mirrors.is_running(owner))
+        });
         let grants = grants.filter(|(_, acl)| !settings.is_partial() || names_one_topic(acl));
         let adopted = grants.filter(|(_, acl)| settings.acls.contains(&acl.resource_name) && is_of_copies(acl));
         for id in Vec::from_iter(adopted.map(|(id, _)| id)) {
@@ -128,15 +128,30 @@ impl MirrorChange<'_> {
         }
     }
 
-    /// It removes only ACLs that this mirror has created or adopted. It copies none if one is invalid here, because that may be a denial.
-    pub fn sync_acls(&mut self, acls: &[SourceAcl], settings: &MirrorSettings) -> Result<(), String> {
-        let convert = |acl: &SourceAcl| {
+    /// A stopped or deleted mirror of the same source has left its grants behind. This mirror takes over those that it selects, unless they
+    /// apply only to this cluster's own topics.
+    fn inherit_grants(&mut self, settings: &MirrorSettings) {
+        let (image, mirrors) = (self.image(), &self.image().mirrors);
+        let is_orphan = |id| {
+            mirrors.source_of_acl(id) == Some(&settings.source_cluster_id) && !mirrors.is_running(&mirrors.acls[&id])
+        };
+        let is_local = |acl| topics_under(acl, image).map(|id| self.copy(id).is_some()).max() == Some(false);
+        let grants = image.acls.iter().filter(|(id, acl)| acl.permission == Permission::Allow as i8 && is_orphan(*id));
+        let inherited = grants.filter(|(_, acl)| !settings.is_partial() && settings.selects_acl(acl) && !is_local(acl));
+        for id in Vec::from_iter(inherited.map(|(id, _)| id)) {
+            self.write(vec![acl_record(id, Some(self.mirror))]);
+        }
+    }
+
+    /// It removes only ACLs that this mirror owns. It copies none if one is invalid here, because that may be a denial.
+    pub fn sync_acls(&mut self, acls: &[Acl], settings: &MirrorSettings) -> Result<(), String> {
+        let convert = |acl: &Acl| {
             let creation = AclCreation {
                 resource_type: acl.resource_type,
                 resource_name: own(&acl.resource_name),
                 resource_pattern_type: acl.pattern_type,
                 principal: own(&acl.principal),
-                host: own(&acl.host),
+                host: own(acl.host.as_str()),
                 operation: acl.operation,
                 permission_type: acl.permission,
                 ..Default::default()
@@ -145,6 +160,7 @@ impl MirrorChange<'_> {
         };
         let wanted: BTreeSet<Acl> =
             acls.iter().filter(|acl| settings.selects_acl(acl)).map(convert).collect::<Result<_, _>>()?;
+        self.inherit_grants(settings);
         let image = self.image();
         let is_ours = |id| image.mirrors.acls.get(&id).is_some_and(|owner| owner == self.mirror);
         let is_denial = |acl: &Acl| acl.permission == Permission::Deny as i8;

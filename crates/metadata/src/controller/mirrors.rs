@@ -124,7 +124,7 @@ impl MirrorChange<'_> {
         Ok(())
     }
 
-    /// The topics and ACLs stay as this cluster's own.
+    /// The topics and ACLs stay. Each ACL keeps the id of its source, so that a later mirror can revoke it.
     fn delete(&mut self, settings: &BTreeMap<String, String>) -> Result<(), String> {
         let (mirrors, mirror) = (&self.image().mirrors, self.mirror);
         let topics: Vec<Uuid> = mirrors.topics_of(mirror).map(|(id, _)| id).collect();
@@ -137,7 +137,8 @@ impl MirrorChange<'_> {
             let cuts = self.image().mirrors.cuts.range(PartitionKey::topic_range(id));
             self.write(cuts.map(|(key, _)| cut_record(*key, None)).chain([topic_record(id, None)]).collect());
         }
-        acls.into_iter().for_each(|id| self.write(vec![acl_record(id, None)]));
+        let owner = settings.get(SOURCE_CLUSTER_ID).map(|id| format!("{DELETED_OWNER}{}", id.trim()));
+        acls.into_iter().for_each(|id| self.write(vec![acl_record(id, owner.as_deref())]));
         self.write(settings.keys().map(|key| setting_record(mirror, key, None)).collect());
         Ok(())
     }
@@ -232,9 +233,11 @@ impl MirrorChange<'_> {
         self.image().topics.get(&id).ok_or_else(|| format!("no topic has the id {id}"))
     }
 
-    fn unfence(&mut self, selected: Option<Vec<Uuid>>) {
-        for id in selected.unwrap_or_else(|| self.image().mirrors.fences.keys().copied().collect()) {
-            self.write(Vec::from_iter(self.is_fenced(id).then(|| fence_record(id, None))));
+    fn unfence(&mut self, destinations: BTreeMap<Uuid, String>) {
+        for (id, destination) in destinations {
+            if self.is_fenced(id) && self.image().mirrors.fences[&id].destination == destination {
+                self.write(vec![fence_record(id, None)]);
+            }
         }
     }
 

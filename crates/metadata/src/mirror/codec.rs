@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::wire::{DecodeError, Reader, UnknownTags, Uuid, Writer};
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
+use security::acl::Host;
 
 /// The tagged field of CreateTopics and DescribeCluster that carries a message. Apache Kafka answers without it.
 const TAG: u32 = 0x5a57 + 20;
@@ -51,6 +52,15 @@ impl Wire for String {
     }
     fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Ok(r.string(true)?.into_owned())
+    }
+}
+
+impl Wire for Host {
+    fn write(&self, w: &mut Writer) {
+        w.string(true, self.as_str());
+    }
+    fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Host::new(&r.string(true)?))
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use protocol::messages::CreateTopicsRequest;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, PartitionKey};
+use security::acl::Acl;
 
 use super::codec::{wire_enum, wire_struct};
 use super::{Cut, Wire};
@@ -40,14 +41,15 @@ pub enum Action {
     Stop(Option<Vec<Uuid>>),
     /// Stops the writes to topics of a source, each with the destination's cluster id. The mirror need not exist on the source.
     Fence(BTreeMap<Uuid, String>),
-    Unfence(Option<Vec<Uuid>>),
+    /// Removes these fences, but none that another destination has set.
+    Unfence(BTreeMap<Uuid, String>),
     /// Makes fenced topics follow their former mirror.
     Reverse(Vec<ReversedTopic>),
 
     // Only brokers send the following.
     SyncTopics(Vec<SourceTopic>),
     /// It has all selected ACLs of the source.
-    SyncAcls(Vec<SourceAcl>),
+    SyncAcls(Vec<Acl>),
     /// It has the source's leader epochs.
     RaiseEpochs(BTreeMap<PartitionKey, LeaderEpoch>),
     RecordCuts(BTreeMap<PartitionKey, CutReport>),
@@ -105,24 +107,13 @@ pub struct SourceTopic {
     /// The highest one of its partitions.
     pub leader_epoch: LeaderEpoch,
     pub replication_factor: i16,
-    /// The values of the [copied settings](super::MirrorSettings::copies_setting). The others among those are removed.
+    /// The values of the [copied settings](super::MirrorSettings::copied_settings). The others among those are removed.
     pub settings: BTreeMap<String, String>,
 }
 
 wire_struct!(SourceTopic { name, source_id, partitions, leader_epoch, replication_factor, settings });
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SourceAcl {
-    pub resource_type: i8,
-    pub resource_name: String,
-    pub pattern_type: i8,
-    pub principal: String,
-    pub host: String,
-    pub operation: i8,
-    pub permission: i8,
-}
-
-wire_struct!(SourceAcl { resource_type, resource_name, pattern_type, principal, host, operation, permission });
+wire_struct!(Acl { resource_type, resource_name, pattern_type, principal, host, operation, permission });
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutReport {

@@ -8,11 +8,13 @@ pub mod settings;
 mod state;
 
 pub use codec::Wire;
-pub use command::{Action, Command, CommandResult, CutReport, ReversedTopic, SourceAcl, SourceTopic};
+pub use command::{Action, Command, CommandResult, CutReport, ReversedTopic, SourceTopic};
 pub use report::{MirrorReport, PartitionReport, PartitionState, Query, Report, TopicReport};
 pub use settings::MirrorSettings;
 pub use state::{Cut, Fence, KEY_PREFIX, MirrorTopic, Mirrors, OpenTransaction, TopicState};
-pub(crate) use state::{acl_record, behind_record, cut_record, fence_record, setting_record, topic_record};
+pub(crate) use state::{
+    DELETED_OWNER, acl_record, behind_record, cut_record, fence_record, setting_record, topic_record,
+};
 
 /// A node that can mirror lists this among its supported features when it registers. No level of it is ever finalized, so Apache Kafka
 /// can still start on the metadata log.

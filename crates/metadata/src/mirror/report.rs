@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use protocol::messages::DescribeClusterRequest;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset};
+use security::acl::Acl;
 
 use super::codec::{wire_enum, wire_struct};
 use super::{Cut, TopicState, Wire};
@@ -19,9 +20,11 @@ pub struct Query {
     pub refreshes: bool,
     /// The [recoverable](PartitionReport::is_recoverable) partitions of these topics go on.
     pub recovers: Vec<Uuid>,
+    /// It asks for [`MirrorReport::copied_acls`].
+    pub with_acls: bool,
 }
 
-wire_struct!(Query { mirror, refreshes, recovers });
+wire_struct!(Query { mirror, refreshes, recovers, with_acls });
 
 impl Query {
     pub fn to_request(&self) -> DescribeClusterRequest {
@@ -151,6 +154,8 @@ pub struct MirrorReport {
     pub topics: BTreeMap<String, TopicReport>,
     /// The number of further topics, which the user may not describe.
     pub hidden_topics: i32,
+    /// These ACLs have come from the mirror's source.
+    pub copied_acls: Vec<Acl>,
 }
 
 wire_struct!(MirrorReport {
@@ -161,7 +166,8 @@ wire_struct!(MirrorReport {
     sync_age_ms,
     active_groups,
     topics,
-    hidden_topics
+    hidden_topics,
+    copied_acls
 });
 
 impl MirrorReport {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use regex_lite::Regex;
-use security::acl::{Permission, ResourceType};
+use security::acl::{Acl, Permission, ResourceType};
 
-use super::SourceAcl;
 use crate::config::{client_login, client_protocol, split_host_port, topic_key};
 
 pub const BOOTSTRAP_SERVERS: &str = "bootstrap.servers";
@@ -26,10 +25,11 @@ pub const PROPERTIES_EXCLUDE: &str = "topic.properties.exclude";
 const REFRESH_INTERVAL: &str = "metadata.refresh.interval.ms";
 const FETCH_BYTES: &str = "fetch.max.bytes";
 const RESPONSE_BYTES: &str = "fetch.response.max.bytes";
+const FETCH_INTERVAL: &str = "fetch.interval.ms";
 const FETCH_WAIT: &str = "fetch.wait.max.ms";
 
 /// The mirror's own keys and their defaults.
-pub const KEYS: [(&str, &str); 16] = [
+pub const KEYS: [(&str, &str); 17] = [
     (BOOTSTRAP_SERVERS, ""),
     (SOURCE_CLUSTER_ID, ""),
     (TOPICS_INCLUDE, ".*"),
@@ -44,6 +44,7 @@ pub const KEYS: [(&str, &str); 16] = [
     (REFRESH_INTERVAL, "3000"),
     (FETCH_BYTES, "8388608"),
     (RESPONSE_BYTES, "16777216"),
+    (FETCH_INTERVAL, "10"),
     (FETCH_WAIT, "500"),
     (STOPPED, ""),
 ];
@@ -61,7 +62,7 @@ const LOCAL_SETTINGS: [&str; 7] = [
     "local.retention.",
     "internal.",
 ];
-pub(super) const RETENTION_SETTINGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+const RETENTION_SETTINGS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
 /// These decide which records a topic accepts and keeps, so they are copied even if they come from the source's defaults.
 pub const EFFECTIVE_SETTINGS: [&str; 9] = [
     "cleanup.policy",
@@ -86,11 +87,6 @@ pub fn is_known_key(key: &str) -> bool {
 
 pub fn is_secret(key: &str) -> bool {
     !is_known_key(key) || is_security_key(key) && !["security.protocol", "sasl.mechanism"].contains(&key)
-}
-
-pub(super) fn is_copied_setting(key: &str, excluded: &Patterns) -> bool {
-    let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
-    topic_key(key).is_some() && !is_local && !excluded.matches(key)
 }
 
 /// If a topic would keep fewer records with the new value of a setting, this returns a value that keeps what both keep.
@@ -170,6 +166,29 @@ impl Selection {
     }
 }
 
+/// The topic settings that a copy gets from its source.
+#[derive(Clone, Debug)]
+pub struct CopiedSettings {
+    excluded: Patterns,
+}
+
+impl CopiedSettings {
+    pub(super) fn parse(values: &BTreeMap<String, String>) -> Result<CopiedSettings, String> {
+        let excluded = Patterns::parse(values.get(PROPERTIES_EXCLUDE).map_or("", String::as_str));
+        Ok(CopiedSettings { excluded: excluded.map_err(|why| format!("{PROPERTIES_EXCLUDE}: {why}"))? })
+    }
+
+    pub fn contains(&self, key: &str) -> bool {
+        let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
+        topic_key(key).is_some() && !is_local && !self.excluded.matches(key)
+    }
+
+    /// Such a copy deletes what its source has deleted, and nothing else. Any other has a retention of its own.
+    pub fn follows_log_start(&self) -> bool {
+        RETENTION_SETTINGS.iter().all(|key| self.contains(key))
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct MirrorSettings {
     pub bootstrap_servers: Vec<(String, u16)>,
@@ -179,12 +198,13 @@ pub struct MirrorSettings {
     pub groups: Selection,
     /// It selects the ACLs of topics, groups and transactional ids by their resource names.
     pub acls: Selection,
-    excluded_settings: Patterns,
+    pub copied_settings: CopiedSettings,
     /// Without it a copy gets the source's factor or this cluster's default, whichever is higher, as far as there are brokers.
     pub replication_factor: Option<i16>,
     pub refresh_interval_ms: i64,
     pub fetch_max_bytes: i32,
     pub fetch_response_max_bytes: i32,
+    pub fetch_interval_ms: i64,
     pub fetch_wait_max_ms: i32,
 }
 
@@ -217,11 +237,12 @@ impl MirrorSettings {
             reversed_topics: patterns(TOPICS_REVERSED)?,
             groups: selection(GROUPS_INCLUDE, GROUPS_EXCLUDE)?,
             acls: selection(ACLS_INCLUDE, ACLS_EXCLUDE)?,
-            excluded_settings: patterns(PROPERTIES_EXCLUDE)?,
+            copied_settings: CopiedSettings::parse(values)?,
             replication_factor: factor.transpose()?.map(|factor| factor as i16),
             refresh_interval_ms: number(REFRESH_INTERVAL, 100..=3_600_000)?.into(),
             fetch_max_bytes: number(FETCH_BYTES, 1..=64 << 20)?,
             fetch_response_max_bytes: number(RESPONSE_BYTES, 1..=64 << 20)?,
+            fetch_interval_ms: number(FETCH_INTERVAL, 0..=200)?.into(),
             fetch_wait_max_ms: number(FETCH_WAIT, 10..=2_000)?,
         })
     }
@@ -257,21 +278,12 @@ impl MirrorSettings {
 
     /// The cluster's own ACLs are never copied. A denial is copied whatever its name, because its prefix or wildcard may cover a
     /// selected resource.
-    pub fn selects_acl(&self, acl: &SourceAcl) -> bool {
+    pub fn selects_acl(&self, acl: &Acl) -> bool {
         let kinds = [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId].map(|kind| kind as i8);
         let is_denial = acl.permission == Permission::Deny as i8 && !self.acls.exclude.matches(&acl.resource_name);
         !self.acls.is_empty()
             && kinds.contains(&acl.resource_type)
             && (is_denial || self.acls.contains(&acl.resource_name))
-    }
-
-    pub fn copies_setting(&self, key: &str) -> bool {
-        is_copied_setting(key, &self.excluded_settings)
-    }
-
-    /// A copy with a retention of its own keeps what the source deletes.
-    pub fn follows_log_start(&self) -> bool {
-        RETENTION_SETTINGS.iter().all(|key| self.copies_setting(key))
     }
 }
 

@@ -10,7 +10,7 @@
 //! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction |
 //! | `behind.TOPIC_ID.PARTITION` | The wall-clock time since which a copy has lacked records |
 //! | `fence.TOPIC_ID` | `MIRROR DESTINATION_CLUSTER_ID` |
-//! | `acl.ACL_ID` | The mirror that has copied the ACL |
+//! | `acl.ACL_ID` | The mirror that has copied the ACL, or `@SOURCE_CLUSTER_ID` once that mirror is deleted |
 
 use std::collections::BTreeMap;
 
@@ -19,10 +19,11 @@ use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use super::codec::{wire_enum, wire_struct};
-use super::settings::{PROPERTIES_EXCLUDE, Patterns, RETENTION_SETTINGS, STOPPED, is_copied_setting};
+use super::settings::{CopiedSettings, SOURCE_CLUSTER_ID, STOPPED};
 use crate::image::{ConfigResource, MetadataDelta, Topic};
 
 pub const KEY_PREFIX: &str = "zwirn.mirror.";
+pub(crate) const DELETED_OWNER: char = '@';
 
 type Record = MetadataRecord<'static>;
 
@@ -185,18 +186,16 @@ impl Mirrors {
         cut.chain([PartitionKey::new(id, 0)]).find_map(|key| self.owner_of(key))
     }
 
-    /// Whether a topic is a copy that gets this setting from its source.
-    pub fn copies_setting(&self, topic: Uuid, key: &str) -> bool {
-        let copy = self.topics.get(&topic).filter(|topic| topic.state != TopicState::Stopped);
-        copy.and_then(|copy| self.settings.get(&copy.mirror)).is_some_and(|settings| {
-            let excluded = Patterns::parse(settings.get(PROPERTIES_EXCLUDE).map_or("", String::as_str));
-            excluded.is_ok_and(|excluded| is_copied_setting(key, &excluded))
-        })
+    /// Returns `None` unless the topic is a copy.
+    pub fn copied_settings(&self, topic: Uuid) -> Option<CopiedSettings> {
+        let copy = self.topics.get(&topic).filter(|topic| topic.state != TopicState::Stopped)?;
+        CopiedSettings::parse(self.settings.get(&copy.mirror)?).ok()
     }
 
-    /// Such a copy deletes what its source has deleted, and nothing else. Any other topic has a retention of its own.
-    pub fn follows_log_start(&self, topic: Uuid) -> bool {
-        RETENTION_SETTINGS.iter().all(|key| self.copies_setting(topic, key))
+    /// Returns the id of the cluster from which an ACL was copied.
+    pub fn source_of_acl(&self, id: Uuid) -> Option<&str> {
+        let owner = self.acls.get(&id)?;
+        owner.strip_prefix(DELETED_OWNER).or_else(|| Some(self.settings.get(owner)?.get(SOURCE_CLUSTER_ID)?.trim()))
     }
 
     /// Returns the cut if a consumer's position lies among the records that a failback has removed.

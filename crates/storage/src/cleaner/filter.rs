@@ -35,6 +35,8 @@ pub(super) struct PassParams {
     pub delete_retention_ms: i64,
     /// See [`super::Cleanable::keeps_tombstones`].
     pub keeps_tombstones: bool,
+    /// A mirror's dirty section begins here. Its tombstones get new horizons, or the mirror's lag would shorten the time that readers have.
+    pub foreign_horizons_from: Option<Offset>,
 }
 
 /// The result of filtering one batch.
@@ -92,7 +94,7 @@ impl PassParams {
         }
         let horizon = header.delete_horizon_ms();
         result.has_new_tombstone = has_tombstone && horizon.is_none() && !header.is_old();
-        let sets_horizon = (has_tombstone || is_orphan_marker) && horizon.is_none();
+        let sets_horizon = (has_tombstone || is_orphan_marker) && self.own_horizon_ms(header).is_none();
         // Messages of formats 0 and 1 are always rewritten as batches of format 2.
         if count == keep.len() as u64 && !sets_horizon && !header.is_old() {
             out.extend_from_slice(batch.bytes);
@@ -102,7 +104,7 @@ impl PassParams {
         // DIFFERS: In Kafka, now + `delete.retention.ms` overflows for very long retentions, and
         // the delete horizon is never set. Here the sum saturates. In both cases tombstones stay
         // forever, as the user intended.
-        let horizon = horizon.or(sets_horizon.then(|| self.now_ms.saturating_add(self.delete_retention_ms)));
+        let horizon = horizon.max(sets_horizon.then(|| self.now_ms.saturating_add(self.delete_retention_ms)));
         result.header = Some(retain(header, records, &keep, horizon, out)?);
         Ok(result)
     }
@@ -118,8 +120,12 @@ impl PassParams {
         is_latest && (record.value.is_some() || !self.is_past_horizon(header))
     }
 
+    fn own_horizon_ms(&self, header: &BatchHeader) -> Option<i64> {
+        header.delete_horizon_ms().filter(|_| self.foreign_horizons_from.is_none_or(|from| header.last_offset() < from))
+    }
+
     fn is_past_horizon(&self, header: &BatchHeader) -> bool {
-        !self.keeps_tombstones && header.delete_horizon_ms().is_some_and(|horizon| horizon <= self.now_ms)
+        !self.keeps_tombstones && self.own_horizon_ms(header).is_some_and(|horizon| horizon <= self.now_ms)
     }
 
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {

@@ -178,6 +178,7 @@ impl Log {
                 now_ms: now.wall_ms,
                 delete_retention_ms: self.config.delete_retention_ms,
                 keeps_tombstones: range.keeps_tombstones,
+                foreign_horizons_from: self.config.is_mirrored.then_some(range.first_dirty),
             },
             log_start: self.log_start,
             first_dirty: range.first_dirty,

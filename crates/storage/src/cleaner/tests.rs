@@ -228,6 +228,22 @@ fn a_tombstone_is_removed_delete_retention_ms_after_its_first_pass() {
 }
 
 #[test]
+fn a_mirror_keeps_a_late_tombstone_for_its_own_delete_retention_ms() {
+    let [mut source, mut copy] = [(); 2].map(|()| open(Arc::new(memory()), Evidence::CleanShutdown));
+    put_one(&mut source, "a", None);
+    roll(&mut source);
+    assert!(clean(&mut source, at(0)).expect("clean"));
+    copy.config.is_mirrored = true;
+    copy.append_as_follower(&batches(&mut source).concat(), LeaderEpoch(0), at(900)).expect("accepted");
+    for (now, is_there) in [(1000, true), (1999, true), (2000, false)] {
+        put_one(&mut copy, "c", Some("1"));
+        roll(&mut copy);
+        assert!(clean(&mut copy, at(now)).expect("clean"));
+        assert_eq!(latest(&records(&mut copy)).contains_key("a"), is_there, "{now}");
+    }
+}
+
+#[test]
 fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
     let config =
         LogConfig { delete: true, retention_bytes: 3_000, retention_ms: -1, min_cleanable_ratio: 0.5, ..config() };

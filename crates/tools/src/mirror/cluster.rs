@@ -113,7 +113,7 @@ impl Cluster {
 
     /// Waits until the reports show every command that the controller has received.
     pub(super) fn await_metadata(&mut self) -> Result<(), String> {
-        self.send(Action::Unfence(Some(Vec::new())))?;
+        self.send(Action::Unfence(BTreeMap::new()))?;
         let end = self.client.describe_quorum().map_err(|error| error.to_string())?.high_watermark;
         poll(CALL_TIMEOUT, || match self.query(Query::default())?.metadata_offset.0 >= end - 1 {
             true => Ok(()),
@@ -184,13 +184,10 @@ impl Cluster {
             .collect())
     }
 
-    /// Removes the fences that a failed command has asked for. Another destination's command may have fenced a topic first.
-    pub(super) fn undo_fences(&mut self, mut ids: BTreeSet<Uuid>, destination: &str) -> Result<(), String> {
-        let _ = self.await_metadata();
-        for topic in self.report()?.topics.values().filter(|t| t.is_fenced && t.fence_destination != destination) {
-            ids.remove(&topic.id);
-        }
-        self.send(Action::Unfence(Some(Vec::from_iter(ids)))).map(|()| drop(self.await_metadata()))
+    /// Lets these topics accept writes again, unless they are fenced for another destination.
+    pub(super) fn unfence(&mut self, ids: BTreeSet<Uuid>, destination: &str) -> Result<(), String> {
+        let fences = ids.into_iter().map(|id| (id, destination.to_owned())).collect();
+        self.send(Action::Unfence(fences)).map(|()| drop(self.await_metadata()))
     }
 
     /// Returns the effective settings of these topics.

@@ -5,9 +5,10 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use chronicle::quarantine::EntryInfo;
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID, safer_value};
-use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport};
+use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, Query, TopicReport};
+use protocol::error::ErrorCode;
 use protocol::{LeaderEpoch, Offset};
-use security::acl::{AclFilter, Permission, ResourceType};
+use security::acl::{AclFilter, Permission};
 
 use super::failover::{cuts, require_stopped};
 use super::groups::{GroupOffsets, Offsets, require_stable};
@@ -62,7 +63,7 @@ pub fn run(
     reversal.check(old, &forward)?;
     let reverse_settings = MirrorSettings::parse(&reversal.settings(&forward))?;
     check_retention(old, &mut new, &pending, &reverse_settings)?;
-    warn_of_grants(old, &mut new, &reverse_settings, terminal);
+    check_grants(old, &mut new, &reverse_settings)?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
     stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
     GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
@@ -131,7 +132,7 @@ fn check_retention(
     let (mut obstacles, mut lookups) = (Vec::new(), Vec::new());
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64;
     for (name, ours) in ours.iter().filter(|(name, _)| pending.topics.contains_key(*name)) {
-        for (key, own) in ours.iter().filter(|(key, _)| settings.copies_setting(key)) {
+        for (key, own) in ours.iter().filter(|(key, _)| settings.copied_settings.contains(key)) {
             let other = theirs.get(name).and_then(|values| values.get(key));
             if key == "cleanup.policy" && !own.is_empty() && other.is_some_and(String::is_empty) {
                 return Err(format!(
@@ -144,7 +145,7 @@ fn check_retention(
         // The operator may have corrected the settings there after they had done their harm.
         let deletes = ours.get("cleanup.policy").is_some_and(|policy| policy.contains("delete"));
         let limit = |key: &str| ours.get(key)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0);
-        if settings.follows_log_start() {
+        if settings.copied_settings.follows_log_start() {
             let oldest_ms = limit("retention.ms").map_or(0, |ms| (now_ms - ms).max(0));
             let expired =
                 pending.topics[name].partitions.iter().filter(|(_, p)| p.log_start > p.deleted_end.max(Offset::ZERO));
@@ -181,26 +182,24 @@ fn check_retention(
     ))
 }
 
-/// A grant that only the other cluster has is either new there, or was revoked here too late for the mirror.
-fn warn_of_grants(old: &mut Cluster, new: &mut Cluster, settings: &MirrorSettings, terminal: &mut Terminal<'_>) {
+/// The reverse mirror would bring back a grant that was revoked here too late for the forward one.
+fn check_grants(old: &mut Cluster, new: &mut Cluster, settings: &MirrorSettings) -> Result<(), String> {
     if settings.acls.is_empty() || settings.is_partial() {
-        return;
+        return Ok(());
     }
-    match [old, new].map(|cluster| cluster.client.describe_acls(&AclFilter::ALL).map(BTreeSet::from_iter)) {
-        [Ok(ours), Ok(theirs)] => {
-            let grants = theirs.difference(&ours).filter(|acl| acl.permission == Permission::Allow as i8);
-            for acl in grants.filter(|acl| {
-                acl.resource_type != ResourceType::Cluster as i8 && settings.acls.contains(&acl.resource_name)
-            }) {
-                warn(
-                    terminal,
-                    format_args!(
-                        "this cluster gets a grant of the other one; remove it there if it was revoked here: {acl}"
-                    ),
-                );
-            }
-        }
-        [Err(error), _] | [_, Err(error)] => warn(terminal, format_args!("the ACLs were not compared: {error}")),
+    let ours = match old.client.describe_acls(&AclFilter::ALL) {
+        Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => return Ok(()),
+        result => BTreeSet::from_iter(result.map_err(|error| format!("the ACLs cannot be read: {error}"))?),
+    };
+    let copied =
+        new.query(Query { with_acls: true, ..Query::default() })?.mirrors.into_values().flat_map(|m| m.copied_acls);
+    let revoked = copied
+        .filter(|acl| acl.permission == Permission::Allow as i8 && settings.selects_acl(acl) && !ours.contains(acl));
+    match listed(revoked) {
+        revoked if revoked.is_empty() => Ok(()),
+        revoked => Err(format!(
+            "the failback would bring back grants that this cluster has revoked: {revoked}. Nothing has changed. Remove them from the other cluster, or add them here again"
+        )),
     }
 }
 
@@ -225,7 +224,7 @@ fn stop_writes(
             if old.topics()?.get(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions.values().any(|p| p.leader < 0)) {
                 return Err(format!("a partition of {OFFSETS_TOPIC} has no leader"));
             }
-            require_stable(&mut old.client, pending)?;
+            require_stable(old, pending)?;
             groups.require_lowerable(&mut old.client, limits)
         })
     };
@@ -235,7 +234,7 @@ fn stop_writes(
         let _ = terminal.out.flush();
         wait(old, timeout)
     });
-    result.map_err(|why| match old.undo_fences(ids, &given[SOURCE_CLUSTER_ID]) {
+    result.map_err(|why| match old.unfence(ids, &given[SOURCE_CLUSTER_ID]) {
         Ok(()) => format!("{why}. Nothing has changed"),
         Err(error) => format!("{why}. The topics stay read-only, because {error}"),
     })

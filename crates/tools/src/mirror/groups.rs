@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use metadata::mirror::{MirrorReport, MirrorSettings};
 
 use super::output::{grouped, listed, warn};
-use super::settings;
-use crate::client::consumer::TopicPartition;
-use crate::client::groups::{Committer, GroupListing};
+use super::{Cluster, settings};
+use crate::client::consumer::{LATEST, TopicPartition};
+use crate::client::groups::{Committer, GroupListing, OFFSETS_TOPIC};
 use crate::client::{Client, ClientError};
 use crate::terminal::Terminal;
+
+const THREADS_MAX: usize = 16;
+const GROUPS_PER_THREAD_MIN: usize = 8;
 
 pub type Offsets = BTreeMap<TopicPartition, i64>;
 
@@ -28,14 +31,11 @@ impl GroupOffsets {
     pub fn read(client: &mut Client, terminal: &mut Terminal<'_>) -> GroupOffsets {
         let groups = client.list_groups(&[], &[]);
         let groups = groups.map_err(|error| warn(terminal, format_args!("the groups were not checked: {error}")));
-        let (mut found, mut failures, mut timeout) = (Vec::new(), Vec::new(), None);
-        for group in groups.unwrap_or_default() {
-            match timeout.clone().map_or_else(|| offsets_of(client, &group), Err) {
+        let (groups, mut found, mut failures) = (groups.unwrap_or_default(), Vec::new(), Vec::new());
+        for (result, group) in ask_each(client, &groups, offsets_of).into_iter().zip(groups) {
+            match result {
                 Ok(offsets) => found.push((group, offsets)),
-                Err(error) => {
-                    failures.push((group.group_id, error.to_string()));
-                    timeout = Some(error).filter(|error| matches!(error, ClientError::Timeout(_)));
-                }
+                Err(error) => failures.push((group.group_id, error.to_string())),
             }
         }
         grouped(failures).iter().for_each(|line| warn(terminal, format_args!("these groups were not checked: {line}")));
@@ -91,21 +91,63 @@ impl GroupOffsets {
 }
 
 /// Fails while a transaction has offsets for a mirror's topics, because its output may go to other topics.
-pub fn require_stable(client: &mut Client, mirror: &MirrorReport) -> Result<(), String> {
+pub fn require_stable(cluster: &mut Cluster, mirror: &MirrorReport) -> Result<(), String> {
     let selection = MirrorSettings::parse(&settings::stored(mirror))?.groups;
     let keys = Vec::from_iter(mirror.partitions().map(|(name, number, _)| (name.to_owned(), number)));
-    if selection.is_empty() || keys.is_empty() {
+    if selection.is_empty() || keys.is_empty() || has_stable_offsets_topic(cluster)? {
         return Ok(());
     }
-    let groups = client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
-    for GroupListing { group_id: id, .. } in
-        groups.iter().filter(|group| !is_share(group) && selection.contains(&group.group_id))
-    {
-        if client.has_pending_offsets(id, &keys).map_err(|error| format!("group {id}: {error}"))? {
+    let mut groups =
+        cluster.client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+    groups.retain(|group| !is_share(group) && selection.contains(&group.group_id));
+    let results =
+        ask_each(&mut cluster.client, &groups, |client, group| client.has_pending_offsets(&group.group_id, &keys));
+    for (GroupListing { group_id: id, .. }, result) in groups.iter().zip(results) {
+        if result.map_err(|error| format!("group {id}: {error}"))? {
             return Err(format!("a transaction with offsets of the group {id} is open"));
         }
     }
     Ok(())
+}
+
+/// Whether the user can see that no transaction has offsets of any group. This saves a request for each group while producers wait.
+fn has_stable_offsets_topic(cluster: &mut Cluster) -> Result<bool, String> {
+    let numbers = cluster.topics()?.remove(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.into_keys());
+    let wanted = Vec::from_iter(numbers.map(|number| ((OFFSETS_TOPIC.to_owned(), number), LATEST)));
+    let [latest, stable] = [false, true].map(|read_committed| cluster.client.offsets(&wanted, read_committed));
+    let ends = |key| [&latest, &stable].map(|found| Some(found.get(key)?.as_ref().ok()?.offset));
+    Ok(!wanted.is_empty()
+        && wanted.iter().all(|(key, _)| matches!(ends(key), [Some(latest), Some(stable)] if stable >= latest)))
+}
+
+/// Each group takes two round trips, so many groups get several connections. One timeout fails the rest of its thread's groups.
+fn ask_each<T: Send>(
+    client: &mut Client,
+    groups: &[GroupListing],
+    ask: impl Fn(&mut Client, &GroupListing) -> Result<T, ClientError> + Sync,
+) -> Vec<Result<T, ClientError>> {
+    let ask_all = &|client: &mut Client, groups: &[GroupListing]| {
+        let mut results = Vec::new();
+        for group in groups {
+            results.push(match results.last() {
+                Some(Err(error @ ClientError::Timeout(_))) => Err(error.clone()),
+                _ => ask(client, group),
+            });
+        }
+        results
+    };
+    let mut chunks = groups.chunks(groups.len().div_ceil(THREADS_MAX).max(GROUPS_PER_THREAD_MIN));
+    let first = chunks.next().unwrap_or_default();
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(chunks.map(|chunk| {
+            let mut other = Client::new(client.settings.clone());
+            other.metadata.brokers.clone_from(&client.metadata.brokers);
+            scope.spawn(move || ask_all(&mut other, chunk))
+        }));
+        let mut results = ask_all(client, first);
+        results.extend(threads.into_iter().flat_map(|thread| thread.join().expect("a request does not panic")));
+        results
+    })
 }
 
 fn offsets_of(client: &mut Client, group: &GroupListing) -> Result<Offsets, ClientError> {

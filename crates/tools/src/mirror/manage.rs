@@ -130,16 +130,10 @@ pub fn set_state(
 }
 
 pub fn delete(cluster: &mut Cluster, terminal: &mut Terminal<'_>) -> Result<(), String> {
-    let has_acls = cluster.mirror()?.setting(ACLS_INCLUDE).is_some_and(|patterns| !patterns.is_empty());
+    cluster.mirror()?;
     cluster.send(Action::Delete)?;
-    if has_acls {
-        warn(
-            terminal,
-            "the copied ACLs are now this cluster's own, so a new mirror would not revoke them; remove them before you mirror again",
-        );
-    }
     terminal.row(format_args!(
-        "Deleted the mirror {}. Its topics stay, and their old source can no longer fail back.",
+        "Deleted the mirror {}. Its topics and ACLs stay, and the old source can no longer fail back.",
         cluster.name
     ));
     settle(cluster, |mirror| mirror.settings.is_empty()).map(drop)
@@ -152,7 +146,7 @@ pub fn unfence(cluster: &mut Cluster, scope: &Scope, terminal: &mut Terminal<'_>
     mirror.topics.retain(|name, topic| topic.is_fenced && scope.contains(name));
     let destination =
         &mirror.topics.values().next().ok_or("no selected topic of this cluster is fenced")?.fence_destination;
-    cluster.send(Action::Unfence(Some(mirror.topics.values().map(|topic| topic.id).collect())))?;
+    cluster.send(Action::Unfence(mirror.topics.values().map(|t| (t.id, t.fence_destination.clone())).collect()))?;
     terminal.row(format_args!("This cluster accepts writes to {} again.", counted(mirror.topics.len(), "topic")));
     warn(
         terminal,
@@ -178,7 +172,7 @@ pub fn recover(
     if !cuts.is_empty() {
         GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, terminal);
     }
-    cluster.query(Query { recovers, refreshes: true, mirror: None })?;
+    cluster.query(Query { recovers, refreshes: true, ..Query::default() })?;
     let after = poll(timeout, || {
         let now = scope.narrow(cluster.mirror()?);
         for (name, number, _) in &failed {

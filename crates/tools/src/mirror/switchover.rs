@@ -236,7 +236,7 @@ impl Switchover<'_> {
                 std::thread::sleep(QUIET_TIME);
             }
             self.require_deletions(&mirror)?;
-            require_stable(&mut self.source.client, &mirror)?;
+            require_stable(&mut self.source, &mirror)?;
             require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
             if later == ends { require_healthy(mirror) } else { Err("producers still write to the source".to_owned()) }
@@ -271,7 +271,7 @@ impl Switchover<'_> {
 
     /// Fails while a copy still serves records that the source has deleted.
     fn require_deletions(&mut self, mirror: &MirrorReport) -> Result<(), String> {
-        if !MirrorSettings::parse(&settings::stored(mirror))?.follows_log_start() {
+        if !MirrorSettings::parse(&settings::stored(mirror))?.copied_settings.follows_log_start() {
             return Ok(());
         }
         let wanted = Vec::from_iter(mirror.partitions().map(|(name, number, _)| ((name.to_owned(), number), EARLIEST)));
@@ -333,7 +333,7 @@ impl Switchover<'_> {
     /// Removes this run's fences, and returns the error to print. An earlier run may have sent a Stop, so its fences stay.
     fn undo(&mut self, why: &str) -> String {
         let why = why.trim_end_matches('.');
-        let unfence = || self.source.undo_fences(self.fenced.clone(), &self.destination.id);
+        let unfence = || self.source.unfence(self.fenced.clone(), &self.destination.id);
         let remedy = "Run the command again, or add --cancel";
         match (!self.fenced.is_empty()).then(unfence) {
             Some(Err(error)) => format!("{why}. The source may still refuse writes, because {error}. {remedy}"),
@@ -355,15 +355,15 @@ impl Switchover<'_> {
             terminal.row("No switchover is in progress.");
             return Ok(());
         }
-        self.source.send(Action::Unfence(Some(open.iter().map(|(_, topic)| topic.id).collect())))?;
+        self.source.unfence(open.iter().map(|(_, topic)| topic.id).collect(), &self.destination.id)?;
         terminal.row(format_args!("The source accepts writes to {} again.", counted(open.len(), "topic")));
-        self.source.await_metadata()
+        Ok(())
     }
 }
 
 /// The reverse mirror would delete the source's records below a copy's log start.
 fn require_starts(source: &MirrorReport, mirror: &MirrorReport) -> Result<(), String> {
-    let follows = MirrorSettings::parse(&settings::stored(mirror))?.follows_log_start();
+    let follows = MirrorSettings::parse(&settings::stored(mirror))?.copied_settings.follows_log_start();
     for (name, number, copy) in mirror.partitions().filter(|(.., p)| follows && p.state == PartitionState::Mirroring) {
         let original = source.topics.get(name).and_then(|topic| topic.partitions.get(&number));
         if let Some(original) = original.filter(|p| p.state == PartitionState::Fenced && p.log_start < copy.log_start) {

@@ -10,7 +10,7 @@ use protocol::{NodeId, Offset, PartitionKey};
 use replication::{Fetcher, Halt, Limits, Partition, SourceFetch};
 
 use super::sources::{AHEAD_BACKOFF_MS, SourceBroker, SourceBrokers, SourceRoute, is_source};
-use crate::limits::fetchers_per_leader;
+use crate::limits::{fetchers_per_leader, fetchers_per_source_broker};
 use crate::links::{Failure, Peer, Purpose};
 use crate::replicas::outcome::{broker_peer, replica_fetch};
 use crate::replicas::pacing::Pacer;
@@ -30,6 +30,7 @@ impl FetcherId {
     /// A broker often leads every n-th partition of a topic, so the remainder of the partition's number would leave fetchers idle.
     /// Fibonacci hashing spreads such sequences, and the random topic id gives each topic another start.
     fn by_hash(leader: NodeId, key: PartitionKey, per_leader: u32) -> Self {
+        let per_leader = if is_source(leader) { fetchers_per_source_broker(per_leader) } else { per_leader };
         let hash = (u128::from_le_bytes(key.topic_id.0) as u32)
             .wrapping_add(key.partition.unsigned_abs().wrapping_mul(0x9e37_79b9));
         Self { leader, index: ((u64::from(hash) * u64::from(per_leader)) >> 32) as u8 }
@@ -343,6 +344,10 @@ fn send_fetch(
     if let Some(request) = fetcher.wake_up_request(broker_epoch) {
         outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request: encode(request) }));
     } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
+        if let Some(interval_ms @ 1..) = source.map(|source| source.interval_ms) {
+            // All fetchers use the same ticks, so both clusters wake once for them.
+            fetcher.hold_until(world.now.mono_ms + interval_ms - world.now.mono_ms.rem_euclid(interval_ms));
+        }
         outcomes.push(Outcome::Send(PeerRequest::Fetch { fetcher: id, peer, request: encode(request) }));
     }
 }

@@ -22,6 +22,8 @@ pub(super) const AHEAD_BACKOFF_MS: i64 = 10;
 pub(crate) struct SourceRoute {
     pub peer: Peer,
     pub limits: Limits,
+    /// `fetch.interval.ms`
+    pub interval_ms: i64,
     /// This is zero if the source has no topic ids.
     pub topic_id: Uuid,
 }
@@ -29,6 +31,7 @@ pub(crate) struct SourceRoute {
 pub(super) struct SourceBroker {
     pub peer: Peer,
     pub limits: Limits,
+    pub interval_ms: i64,
     /// The name and the source's id of each local topic. A deleted topic stays, because the session has to forget it.
     topics: BTreeMap<Uuid, (String, Uuid)>,
     local_ids: BTreeMap<Uuid, Uuid>,
@@ -48,13 +51,20 @@ impl SourceBrokers {
         is_source(id).then(|| &self.0[(-2 - id.0) as usize])
     }
 
-    pub fn add(&mut self, SourceRoute { peer, limits, topic_id }: SourceRoute, local_id: Uuid, name: &str) -> NodeId {
+    pub fn add(&mut self, route: SourceRoute, local_id: Uuid, name: &str) -> NodeId {
+        let SourceRoute { peer, limits, interval_ms, topic_id } = route;
         let at = self.0.iter().position(|broker| broker.peer == peer).unwrap_or(self.0.len());
         if at == self.0.len() {
-            self.0.push(SourceBroker { peer, limits, topics: BTreeMap::new(), local_ids: BTreeMap::new() });
+            self.0.push(SourceBroker {
+                peer,
+                limits,
+                interval_ms,
+                topics: BTreeMap::new(),
+                local_ids: BTreeMap::new(),
+            });
         }
         let broker = &mut self.0[at];
-        broker.limits = limits;
+        (broker.limits, broker.interval_ms) = (limits, interval_ms);
         broker.topics.insert(local_id, (name.to_owned(), topic_id));
         broker.local_ids.insert(topic_id, local_id);
         NodeId(-2 - at as i32)

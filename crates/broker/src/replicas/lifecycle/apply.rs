@@ -230,7 +230,9 @@ impl Replicas {
         let mut config = settings::log_config(topic, world.config);
         // A follower then also keeps what its leader's retention deletes.
         config.delete &= !self.upkeep.rollback().holds(key.topic_id);
-        config.delete &= !world.image.mirrors.follows_log_start(key.topic_id);
+        config.delete &=
+            !world.image.mirrors.copied_settings(key.topic_id).is_some_and(|copied| copied.follows_log_start());
+        config.is_mirrored = world.image.mirrors.topics.contains_key(&key.topic_id);
         config.may_drop_remote_head &= !world.image.is_restoring();
         if self.planted.ignore_flush_messages.is_on() {
             config.flush_messages = i64::MAX;

@@ -256,9 +256,11 @@ fn mutual_mirrors() -> Verdict {
 fn two_destinations() -> Verdict {
     let sites = &mut mirrored("", &[])?;
     let id = sites.report(Destination).topics[TOPIC].source_id;
-    let mut fence = |cluster: &str| sites.command(Source, Action::Fence(BTreeMap::from([(id, cluster.to_owned())])));
-    fence("b").and_then(|()| fence("b"))?;
-    ensure!(fence("c").is_err(), "the source hands a topic over twice");
+    let fence = |cluster: &str| BTreeMap::from([(id, cluster.to_owned())]);
+    for action in [Action::Fence(fence("b")), Action::Fence(fence("b")), Action::Unfence(fence("c"))] {
+        sites.command(Source, action)?;
+    }
+    ensure!(sites.command(Source, Action::Fence(fence("c"))).is_err(), "the source hands a topic over twice");
     Ok(())
 }
 

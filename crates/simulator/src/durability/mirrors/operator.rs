@@ -118,7 +118,10 @@ impl Sites {
     /// A switchover that does not finish in time is canceled, and is run again without the old faults.
     pub fn switch_over(&mut self) -> Verdict {
         if self.drain(8_000).is_err() {
-            self.command(Source, Action::Unfence(None))?;
+            let destination = CLUSTER_IDS[self.index(Destination)];
+            let ids =
+                self.insist(Source, |sites| Ok(sites.on(Source).contact().ok_or("no node runs")?.1.topic_ids.clone()))?;
+            self.command(Source, Action::Unfence(ids.values().map(|id| (*id, destination.to_owned())).collect()))?;
             self.converge()?;
             let has_faults = std::mem::take(&mut self.has_faults);
             self.drain(PATIENCE_MS)?;

@@ -1,0 +1,95 @@
+//! Tries the switchovers and failbacks that `zwirn mirror` has to refuse, and their remedies. It also follows revoked grants through
+//! both directions and through a mirror's replacement.
+
+use super::{AUTHORIZER, Clients, Endpoint, SETTINGS, TOPIC, client_jars, eventually};
+use crate::batch::Batch;
+use crate::cluster::Cluster;
+use crate::env::{Env, Side, expect};
+use crate::wire;
+
+/// The command reads this many groups over several connections.
+const GROUPS: usize = 30;
+
+pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
+    let Some(jars) = client_jars(env) else { return Ok(()) };
+    let settings = format!("{SETTINGS}{AUTHORIZER}");
+    let source = Cluster::serving(env, Side::Zwirn, "mirror-guards-a", 1, &|_| settings.clone())?;
+    let mut clients = Clients::start(&jars, &source.dir)?;
+    let destination = Cluster::start_second(env, "mirror-guards-b", 1, &settings)?;
+    let (a, b) = (Endpoint::new(env, &source), Endpoint::new(env, &destination));
+    a.create_topic(TOPIC)?;
+    source.wait_until_served(TOPIC)?;
+    ["early", "late", "old", "kept"].iter().try_for_each(|user| change_grant(&a, "--add", user))?;
+    b.run(&format!("mirror create dr --acls --from {}", a.servers))?;
+
+    let groups = String::from_iter((0..GROUPS).map(|number| format!(" --group idle-{number}")));
+    a.run(&format!("consumer-groups --reset-offsets --to-earliest --execute --topic {TOPIC}{groups}"))?;
+    clients.connect(&a)?.run(&["begin-offset pending"])?;
+    b.expect_refusal("mirror switchover dr --timeout 1", "offsets of the group billing is open")?;
+    eventually("a write after the refusal", || {
+        let (code, _) = wire::produce(source.node(1).port, TOPIC, &Batch::good().bytes())?;
+        expect(code == 0, || format!("the source answers with error {code}"))
+    })?;
+    clients.run(&["commit pending"])?;
+    b.run("mirror switchover dr")?;
+    let offsets = clients.connect(&b)?.run(&["offsets"])?;
+    expect(offsets.ends_with('1'), || format!("the transaction's offset is missing from {offsets:?}"))?;
+    change_grant(&b, "--remove --force", "early")?;
+    wait_for_revocation(&a, "early")?;
+
+    check_failback(&b, &a)?;
+    check_replacement(&a, &b)?;
+    source.done();
+    destination.done();
+    Ok(())
+}
+
+/// The old source has changed a grant and its retention too late for the mirror.
+fn check_failback(old: &Endpoint<'_>, new: &Endpoint<'_>) -> Result<(), String> {
+    let failback = format!("mirror failback dr --from {}", new.servers);
+    let keep_forever = format!("configs --topic {TOPIC} --alter --add-config retention.ms=-1");
+    new.run("mirror failover dr")?;
+    change_grant(new, "--add", "new")?;
+    change_grant(old, "--remove --force", "late")?;
+    old.run(&keep_forever)?;
+    old.expect_refusal(&failback, "would delete records")?;
+    new.run(&keep_forever)?;
+    old.expect_refusal(&failback, "User:late")?;
+    change_grant(new, "--remove --force", "late")?;
+    wait_for_revocation(new, "late")?;
+    old.run(&failback)?;
+    old.wait_for("acls --list", "User:new")?;
+    wait_for_revocation(old, "late")
+}
+
+/// An operator throws the copy away after a drill, and mirrors again.
+fn check_replacement(source: &Endpoint<'_>, copy: &Endpoint<'_>) -> Result<(), String> {
+    copy.run("mirror failover dr")?;
+    copy.run("mirror delete dr")?;
+    copy.run(&format!("topics --delete --topic {TOPIC}"))?;
+    change_grant(source, "--remove --force", "old")?;
+    copy.run(&format!("mirror create second --acls --from {}", source.servers))?;
+    wait_for_revocation(copy, "old")
+}
+
+fn change_grant(cluster: &Endpoint<'_>, change: &str, user: &str) -> Result<(), String> {
+    cluster.run(&format!("acls {change} --allow-principal User:{user} --operation Read --topic {TOPIC}")).map(drop)
+}
+
+fn wait_for_revocation(cluster: &Endpoint<'_>, user: &str) -> Result<(), String> {
+    eventually(&format!("the revocation of {user}'s grant"), || {
+        let list = cluster.run("acls --list")?.has("User:kept")?.stdout;
+        expect(!list.contains(&format!("User:{user},")), || list)
+    })
+}
+
+impl Endpoint<'_> {
+    /// A busy machine may give another reason first.
+    fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), String> {
+        eventually(line, || {
+            let output = self.try_run(line)?.code_is(1)?;
+            let is_expected = output.stderr.contains(reason) && output.stderr.contains("Nothing has changed");
+            expect(is_expected, || output.complaint(reason))
+        })
+    }
+}
