@@ -62,13 +62,18 @@ fn check_failback(old: &Endpoint<'_>, new: &Endpoint<'_>) -> Result<(), String> 
     wait_for_revocation(old, "late")
 }
 
-/// An operator throws the copy away after a drill, and mirrors again.
+/// A new mirror leaves the grants of a writable topic alone, and takes them over once it copies that topic.
 fn check_replacement(source: &Endpoint<'_>, copy: &Endpoint<'_>) -> Result<(), String> {
     copy.run("mirror failover dr")?;
     copy.run("mirror delete dr")?;
-    copy.run(&format!("topics --delete --topic {TOPIC}"))?;
     change_grant(source, "--remove --force", "old")?;
+    change_grant(copy, "--remove --force", "new")?;
+    source.run("acls --add --allow-principal User:latest --operation Read --group billing")?;
     copy.run(&format!("mirror create second --acls --from {}", source.servers))?;
+    copy.wait_for("acls --list", "User:latest")?;
+    let list = copy.run("acls --list")?.has("User:old")?;
+    expect(!list.stdout.contains("User:new"), || list.complaint("a writable topic has got the source's grant"))?;
+    copy.run(&format!("topics --delete --topic {TOPIC}"))?;
     wait_for_revocation(copy, "old")
 }
 

@@ -3,11 +3,8 @@
 use ::metadata::controller::{Controller, ControllerResult, run_mirror_command};
 use ::metadata::mirror::settings::SOURCE_CLUSTER_ID;
 use ::metadata::mirror::{Command, CommandResult, MirrorReport, Query, Report, Wire};
-use coordinator::OffsetTopic;
 use protocol::error::ErrorCode;
-use protocol::messages::{
-    CreateTopicsRequest, CreateTopicsResponse, DescribeClusterRequest, DescribeClusterResponse, OffsetCommitRequest,
-};
+use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, DescribeClusterRequest, DescribeClusterResponse};
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
@@ -65,16 +62,10 @@ fn hide_denied(mirror: &mut MirrorReport, rights: &Rights<'_>) {
 }
 
 /// A consumer that has read records which a failback removes may commit afterwards. Its group would skip the records that replace them.
-pub(super) fn lower_to_cuts(call: &Call<'_>, request: &mut OffsetCommitRequest<'_>, topics: &[OffsetTopic]) {
-    let mirrors = &call.world.image.mirrors;
-    let is_needed = !mirrors.cuts.is_empty() && call.cx.principal.is_some();
-    for (asked, topic) in request.topics.iter_mut().zip(topics).take_while(|_| is_needed) {
-        for p in &mut asked.partitions {
-            let (key, epoch) = (PartitionKey::new(topic.id, p.partition_index), LeaderEpoch(p.committed_leader_epoch));
-            if let Some(cut) = mirrors.cut_before(key, Offset(p.committed_offset), epoch) {
-                (p.committed_offset, p.committed_leader_epoch) = (cut.0, -1);
-            }
-        }
+pub(super) fn lower_to_cut(call: &Call<'_>, key: PartitionKey, offset: &mut i64, leader_epoch: &mut i32) {
+    let cut = call.world.image.mirrors.cut_before(key, Offset(*offset), LeaderEpoch(*leader_epoch));
+    if let Some(cut) = cut.filter(|_| call.cx.principal.is_some()) {
+        (*offset, *leader_epoch) = (cut.0, -1);
     }
 }
 

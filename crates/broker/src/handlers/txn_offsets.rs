@@ -92,12 +92,16 @@ pub(crate) fn handle(
     }
 }
 
-/// Gives each topic of a request with topic ids its name. A topic with an unknown id keeps the empty name.
+/// Gives each topic of a request with topic ids its name. A topic with an unknown id keeps the empty name. It also applies a failback's cuts.
 fn decode_with_names<'b>(call: &Call<'_>, body: &'b [u8]) -> Result<TxnOffsetCommitRequest<'b>, DecodeError> {
     let mut request: TxnOffsetCommitRequest<'_> = call.decode(body)?;
     for topic in &mut request.topics {
         if let Some(known) = call.world.image.topics.get(&topic.topic_id) {
             topic.name = known.name.clone().into();
+        }
+        for p in topic.partitions.iter_mut().take_while(|_| !call.world.image.mirrors.cuts.is_empty()) {
+            let Some(key) = call.world.image.partition_key(&topic.name, p.partition_index) else { continue };
+            super::mirrors::lower_to_cut(call, key, &mut p.committed_offset, &mut p.committed_leader_epoch);
         }
     }
     Ok(request)

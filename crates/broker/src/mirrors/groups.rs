@@ -3,11 +3,12 @@
 //! The coordinator writes them itself, in the turn in which it has seen that their topics are still copies. No late request can therefore
 //! overwrite a group's progress after a failover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::Poll;
 
 use coordinator::OFFSETS_TOPIC;
 use metadata::mirror::{MirrorReport, PartitionState, TopicState};
+use protocol::NodeId;
 use protocol::messages::{
     DescribeClusterRequest, DescribeClusterResponse, ListGroupsRequest, ListGroupsResponse, MetadataResponse,
 };
@@ -19,7 +20,7 @@ use super::offsets::{Group, GroupOffset, Offsets};
 use super::requests::{Context, ResponseSlot, Target, check_code};
 use super::rounds::{Findings, Progress};
 use super::source::{SourceMetadata, metadata_request};
-use crate::links::Outgoing;
+use crate::links::{Outgoing, Peer};
 
 const BATCH_GROUPS: usize = 200;
 
@@ -32,8 +33,8 @@ struct Difference {
 
 /// The entries of a phase belong to its responses, in the same order.
 enum Phase {
-    /// Two further responses have the user's rights on the source, and the leaders of its offsets topic.
-    Listing(Vec<Target>),
+    /// Each broker has its listing between two responses with the leaders of the offsets topic. The last response has the user's rights.
+    Listing(BTreeMap<NodeId, Peer>),
     /// Each group has the source's response, and then the local one.
     Reading(Vec<Group>),
     /// All brokers report how far their copies have come.
@@ -70,13 +71,24 @@ fn check_rights(slot: &ResponseSlot) -> Result<(), String> {
     }
 }
 
-/// No broker lists the groups of an offline partition. The topic has no partitions in the response if it is missing or hidden.
-fn check_coordinators(slot: &ResponseSlot) -> Result<(), String> {
-    let response: MetadataResponse<'_> = slot.decode()?;
-    match response.topics.iter().flat_map(|topic| &topic.partitions).find(|partition| partition.leader_id < 0) {
-        Some(partition) => Err(format!("the source's {OFFSETS_TOPIC}-{} has no leader", partition.partition_index)),
-        None => Ok(()),
+/// No broker lists the groups of a partition that is offline or moving, so all brokers must name the same leaders before and after their
+/// listings. The topic has no partitions in a response if it is missing or hidden.
+fn check_coordinators<'a>(
+    slots: impl Iterator<Item = &'a ResponseSlot>,
+    brokers: &BTreeMap<NodeId, Peer>,
+) -> Result<(), String> {
+    let mut first = None;
+    for slot in slots {
+        let response: MetadataResponse<'_> = slot.decode()?;
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let leaders = BTreeSet::from_iter(partitions.map(|p| (p.partition_index, NodeId(p.leader_id), p.leader_epoch)));
+        if let Some((number, ..)) = leaders.iter().find(|(_, leader, _)| !brokers.contains_key(leader)) {
+            return Err(format!("the source's {OFFSETS_TOPIC}-{number} has no leader"));
+        } else if *first.get_or_insert_with(|| leaders.clone()) != leaders {
+            return Err(format!("the source's brokers disagree about the leaders of {OFFSETS_TOPIC}"));
+        }
     }
+    Ok(())
 }
 
 fn has_offset(offsets: &Offsets, topic: &str, partition: i32, wanted: &GroupOffset) -> bool {
@@ -93,12 +105,15 @@ fn retain(offsets: &mut Offsets, mut keeps: impl FnMut(&str, i32, &mut GroupOffs
 
 impl GroupSync {
     pub fn begin(source: &SourceMetadata, renews: bool, cx: &mut Context<'_>) -> Self {
-        let brokers = Vec::from_iter(source.brokers.values().cloned().map(Target::Source));
-        let mut responses: Vec<_> =
-            brokers.iter().map(|to| cx.ask(to.clone(), Outgoing::new(ListGroupsRequest::default()))).collect();
+        let (brokers, mut responses) = (source.brokers.clone(), Vec::new());
+        let leaders = || metadata_request(Some(vec![OFFSETS_TOPIC.to_owned()]));
+        for peer in brokers.values() {
+            let requests = [leaders(), Outgoing::new(ListGroupsRequest::default()), leaders()];
+            responses.extend(requests.map(|request| cx.ask(Target::Source(peer.clone()), request)));
+        }
         let rights = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
-        responses.push(cx.ask(brokers[0].clone(), Outgoing::new(rights)));
-        responses.push(cx.ask(brokers[0].clone(), metadata_request(Some(vec![OFFSETS_TOPIC.to_owned()]))));
+        responses
+            .extend(brokers.values().next().map(|peer| cx.ask(Target::Source(peer.clone()), Outgoing::new(rights))));
         GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None, renews }
     }
 
@@ -109,12 +124,13 @@ impl GroupSync {
         let responses = std::mem::take(&mut self.responses);
         match std::mem::replace(&mut self.phase, Phase::Writing(Vec::new())) {
             Phase::Listing(brokers) => {
-                self.note(check_rights(&responses[brokers.len()]));
-                self.note(check_coordinators(&responses[brokers.len() + 1]));
-                for (broker, slot) in brokers.iter().zip(&responses) {
-                    let result = self.enqueue(broker, slot, cx);
+                let (listings, rights) = responses.as_chunks();
+                self.note(rights.iter().try_for_each(check_rights));
+                for (peer, [_, slot, _]) in brokers.values().zip(listings) {
+                    let result = self.enqueue(&Target::Source(peer.clone()), slot, cx);
                     self.note(result);
                 }
+                self.note(check_coordinators(listings.iter().flat_map(|[before, _, after]| [before, after]), &brokers));
             }
             Phase::Reading(groups) => self.compare(groups, &responses, cx),
             Phase::Bounding(differences) => self.write(differences, &responses, cx),

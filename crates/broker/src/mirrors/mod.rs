@@ -90,6 +90,8 @@ impl Mirrors {
         if self.by_name.is_empty() {
             return;
         }
+        // The rounds look for a new layout.
+        self.wake();
         let topics =
             world.image.mirrors.topics.keys().take_while(|_| is_reconfigured).map(|id| &world.image.topics[id]);
         let all = topics.flat_map(|topic| topic.partitions.keys().map(|number| PartitionKey::new(topic.id, *number)));

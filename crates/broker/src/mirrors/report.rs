@@ -50,7 +50,7 @@ impl Mirrors {
         let mut report = MirrorReport { is_running: stored.is_running(name), ..Default::default() };
         match self.by_name.get(name) {
             Some(mirror) => {
-                mirror.rounds.add_to(&mut report, world.now.mono_ms);
+                mirror.rounds.add_to(&mut report, world);
                 if !report.is_running {
                     (report.problems, report.topic_problems) = Default::default();
                 } else if let Some(why) = mirror.source.problem() {

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::task::Poll;
 
-use metadata::mirror::MirrorReport;
+use coordinator::OFFSETS_TOPIC;
+use metadata::MetadataImage;
+use metadata::mirror::{MirrorReport, SyncLayout};
+use protocol::NodeId;
 
 use super::acls::AclSync;
 use super::groups::GroupSync;
 use super::requests::Context;
 use super::source::Source;
 use super::topics::TopicSync;
+use crate::world::World;
 
 /// An operator waits for the round, so one that has failed is repeated after this time, and this often.
 const HURRY_MS: i64 = 100;
@@ -49,25 +53,39 @@ pub(super) struct Rounds {
     /// The start of the last round without a problem, and of the first one after it.
     complete_ms: Option<i64>,
     failing_since_ms: Option<i64>,
+    /// The layouts at the start of the last round, and of the last one without a problem.
+    layout: Option<SyncLayout>,
+    complete_layout: Option<SyncLayout>,
     findings: Findings,
+}
+
+fn layout_of(image: &MetadataImage) -> SyncLayout {
+    let first = image.brokers.values().find(|broker| broker.is_active());
+    let shards = image.topic(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.values());
+    SyncLayout {
+        first_broker: first.map_or(NodeId::NONE, |broker| broker.id),
+        coordinator_epochs: shards.map(|shard| i64::from(shard.leader_epoch.0) + 1).sum(),
+    }
 }
 
 impl Rounds {
     /// The next round begins at once and looks at the settings of all topics. No earlier round counts any more.
     pub fn hurry(&mut self) {
         (self.began_ms, self.round, self.ended_ms, self.hurried_rounds) = (None, None, None, HURRIED_ROUNDS);
-        self.complete_ms = None;
+        (self.complete_ms, self.complete_layout) = (None, None);
     }
 
-    pub fn add_to(&self, report: &mut MirrorReport, now_ms: i64) {
-        report.sync_age_ms = self.complete_ms.map(|ms| now_ms - ms);
+    pub fn add_to(&self, report: &mut MirrorReport, world: &World<'_>) {
+        report.sync_age_ms = self.complete_ms.map(|ms| world.now.mono_ms - ms);
+        report.sync_layout = self.complete_layout.filter(|layout| *layout == layout_of(world.image));
         report.problems.extend_from_slice(&self.findings.problems);
         report.topic_problems.clone_from(&self.findings.topic_problems);
         report.active_groups.clone_from(&self.findings.active_groups);
     }
 
     fn next_ms(&self, cx: &Context<'_>) -> i64 {
-        let pause_ms = if self.hurried_rounds > 0 { HURRY_MS } else { cx.settings.refresh_interval_ms };
+        let is_urgent = self.hurried_rounds > 0 || self.layout != Some(layout_of(cx.world.image));
+        let pause_ms = if is_urgent { HURRY_MS } else { cx.settings.refresh_interval_ms };
         self.ended_ms.map_or(i64::MIN, |ms| ms + pause_ms)
     }
 
@@ -95,8 +113,11 @@ impl Rounds {
 
     fn begin(&mut self, began_ms: i64, source: &mut Source, cx: &mut Context<'_>) -> Option<Round> {
         let (target, metadata) = (source.any_broker(), source.metadata_since(began_ms)?);
-        let first = cx.world.image.brokers.values().find(|broker| broker.is_active());
-        let is_first = first.is_some_and(|broker| broker.id == cx.world.config.node_id);
+        let layout = layout_of(cx.world.image);
+        if self.layout.replace(layout).is_some_and(|previous| previous != layout) {
+            self.hurried_rounds = HURRIED_ROUNDS;
+        }
+        let is_first = layout.first_broker == cx.world.config.node_id;
         // After an outage, the cleaner must not meet the backlog with outdated settings.
         let is_routine = self.hurried_rounds == 0 && self.count > 0 && cx.now_ms() - began_ms < PATIENCE_MS;
         let turn = is_routine.then_some(self.count);
@@ -116,6 +137,7 @@ impl Rounds {
         self.hurried_rounds = self.hurried_rounds.saturating_sub(1);
         if findings.problems.is_empty() {
             (self.complete_ms, self.failing_since_ms, self.hurried_rounds) = (Some(began_ms), None, 0);
+            self.complete_layout = self.layout;
         } else if cx.now_ms() - *self.failing_since_ms.get_or_insert(began_ms) < PATIENCE_MS {
             findings.problems.clear();
         }

@@ -38,6 +38,15 @@ fn topics_under<'a>(acl: &'a Acl, image: &'a MetadataImage) -> impl Iterator<Ite
     topics.filter(|(name, _)| !crate::is_system_topic(name)).map(|(_, id)| *id)
 }
 
+fn is_copy(topic: Uuid, image: &MetadataImage) -> bool {
+    image.mirrors.topics.get(&topic).is_some_and(|topic| topic.state != TopicState::Stopped)
+}
+
+/// Whether an ACL applies to topics, and none of them is a copy.
+fn has_only_own_topics(acl: &Acl, image: &MetadataImage) -> bool {
+    topics_under(acl, image).map(|id| is_copy(id, image)).max() == Some(false)
+}
+
 impl MirrorChange<'_> {
     pub fn sync_topics(&mut self, topics: &[SourceTopic], settings: &MirrorSettings) {
         for source in topics {
@@ -135,9 +144,9 @@ impl MirrorChange<'_> {
         let is_orphan = |id| {
             mirrors.source_of_acl(id) == Some(&settings.source_cluster_id) && !mirrors.is_running(&mirrors.acls[&id])
         };
-        let is_local = |acl| topics_under(acl, image).map(|id| self.copy(id).is_some()).max() == Some(false);
         let grants = image.acls.iter().filter(|(id, acl)| acl.permission == Permission::Allow as i8 && is_orphan(*id));
-        let inherited = grants.filter(|(_, acl)| !settings.is_partial() && settings.selects_acl(acl) && !is_local(acl));
+        let inherited = grants
+            .filter(|(_, acl)| !settings.is_partial() && settings.selects_acl(acl) && !has_only_own_topics(acl, image));
         for id in Vec::from_iter(inherited.map(|(id, _)| id)) {
             self.write(vec![acl_record(id, Some(self.mirror))]);
         }
@@ -164,12 +173,12 @@ impl MirrorChange<'_> {
         let image = self.image();
         let is_ours = |id| image.mirrors.acls.get(&id).is_some_and(|owner| owner == self.mirror);
         let is_denial = |acl: &Acl| acl.permission == Permission::Deny as i8;
-        let is_stopped = |id| image.mirrors.topics.get(&id).is_some_and(|topic| topic.state == TopicState::Stopped);
         // A topic that this cluster has taken over keeps its ACLs when the source's are cleaned up.
-        let is_needed =
-            |acl: &Acl| (is_denial(acl) || names_one_topic(acl)) && topics_under(acl, image).any(is_stopped);
+        let is_needed = |acl: &Acl| {
+            (is_denial(acl) || names_one_topic(acl)) && topics_under(acl, image).any(|id| !is_copy(id, image))
+        };
         // If the mirrors of both directions added ACLs, none could be removed.
-        let is_local = |acl: &Acl| settings.is_partial() || !is_denial(acl) && is_needed(acl);
+        let is_local = |acl: &Acl| settings.is_partial() || !is_denial(acl) && has_only_own_topics(acl, image);
         let outdated = image.acls.iter().filter(|(id, acl)| is_ours(*id) && !wanted.contains(*acl) && !is_needed(acl));
         let outdated = BTreeSet::from_iter(outdated.map(|(id, acl)| (is_denial(acl), id)));
         let mut missing =

@@ -9,7 +9,7 @@ mod state;
 
 pub use codec::Wire;
 pub use command::{Action, Command, CommandResult, CutReport, ReversedTopic, SourceTopic};
-pub use report::{MirrorReport, PartitionReport, PartitionState, Query, Report, TopicReport};
+pub use report::{MirrorReport, PartitionReport, PartitionState, Query, Report, SyncLayout, TopicReport};
 pub use settings::MirrorSettings;
 pub use state::{Cut, Fence, KEY_PREFIX, MirrorTopic, Mirrors, OpenTransaction, TopicState};
 pub(crate) use state::{

@@ -16,7 +16,7 @@ use super::{Cut, TopicState, Wire};
 pub struct Query {
     /// `None` selects all mirrors.
     pub mirror: Option<String>,
-    /// The broker looks at the source's topics and groups again at once. [`MirrorReport::sync_age_ms`] is unknown until it has.
+    /// The broker looks at the source's topics and groups again at once. [`MirrorReport::sync_layout`] is unknown until it has.
     pub refreshes: bool,
     /// The [recoverable](PartitionReport::is_recoverable) partitions of these topics go on.
     pub recovers: Vec<Uuid>,
@@ -138,6 +138,17 @@ pub struct TopicReport {
 
 wire_struct!(TopicReport { id, source_id, state, is_fenced, fence_destination, partitions, cuts });
 
+/// How the brokers divide the work of a round. If their rounds have different layouts, each may have left a part to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SyncLayout {
+    /// It copies the topics and ACLs.
+    pub first_broker: NodeId,
+    /// This sum rises with each election of a group coordinator.
+    pub coordinator_epochs: i64,
+}
+
+wire_struct!(SyncLayout { first_broker, coordinator_epochs });
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorReport {
     /// A secret has no value. The map is empty if this cluster only has fences in the mirror's name.
@@ -149,6 +160,8 @@ pub struct MirrorReport {
     pub topic_problems: BTreeMap<String, String>,
     /// The time since the start of the last round that copied all that it could: the topics, settings, ACLs and groups' offsets.
     pub sync_age_ms: Option<i64>,
+    /// The layout of that round, if it is still current and all brokers agree on it.
+    pub sync_layout: Option<SyncLayout>,
     /// These groups are behind the source's offsets in these topics, and have members in this cluster.
     pub active_groups: BTreeMap<String, Vec<String>>,
     pub topics: BTreeMap<String, TopicReport>,
@@ -167,7 +180,8 @@ wire_struct!(MirrorReport {
     active_groups,
     topics,
     hidden_topics,
-    copied_acls
+    copied_acls,
+    sync_layout
 });
 
 impl MirrorReport {
@@ -183,6 +197,7 @@ impl MirrorReport {
     /// Adds what a broker with the same or older metadata reports.
     fn absorb(&mut self, other: MirrorReport) {
         self.sync_age_ms = self.sync_age_ms.zip(other.sync_age_ms).map(|(ours, theirs)| ours.max(theirs));
+        self.sync_layout.take_if(|ours| Some(*ours) != other.sync_layout);
         self.topic_problems.extend(other.topic_problems);
         self.active_groups.extend(other.active_groups);
         self.problems.extend(other.problems);

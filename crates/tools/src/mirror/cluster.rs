@@ -130,7 +130,7 @@ impl Cluster {
                 is_requested = self.silent_brokers().next().is_none();
             }
             let mirror = self.mirror()?;
-            if is_requested && mirror.sync_age_ms.is_some() {
+            if is_requested && mirror.sync_layout.is_some() {
                 return Ok(mirror);
             }
             let silent = self.silent_brokers().map(|(id, error)| format!("broker {id} does not answer: {error}"));

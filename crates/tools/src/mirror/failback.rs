@@ -5,15 +5,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use chronicle::quarantine::EntryInfo;
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID, safer_value};
-use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, Query, TopicReport};
-use protocol::error::ErrorCode;
+use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport};
 use protocol::{LeaderEpoch, Offset};
-use security::acl::{AclFilter, Permission};
 
 use super::failover::{cuts, require_stopped};
-use super::groups::{GroupOffsets, Offsets, require_stable};
+use super::groups::{GroupOffsets, Offsets, require_lowerable, require_stable};
 use super::output::{grouped, listed, warn};
-use super::reverse::{Reversal, await_mirroring};
+use super::reverse::{Reversal, await_mirroring, check_grants};
 use super::wait::Interrupt;
 use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_visible, settings};
 use crate::argparse::Parsed;
@@ -63,7 +61,7 @@ pub fn run(
     reversal.check(old, &forward)?;
     let reverse_settings = MirrorSettings::parse(&reversal.settings(&forward))?;
     check_retention(old, &mut new, &pending, &reverse_settings)?;
-    check_grants(old, &mut new, &reverse_settings)?;
+    check_grants(old, &mut new, &reverse_settings).map_err(|why| format!("{why}. Nothing has changed"))?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
     stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
     GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
@@ -182,27 +180,6 @@ fn check_retention(
     ))
 }
 
-/// The reverse mirror would bring back a grant that was revoked here too late for the forward one.
-fn check_grants(old: &mut Cluster, new: &mut Cluster, settings: &MirrorSettings) -> Result<(), String> {
-    if settings.acls.is_empty() || settings.is_partial() {
-        return Ok(());
-    }
-    let ours = match old.client.describe_acls(&AclFilter::ALL) {
-        Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => return Ok(()),
-        result => BTreeSet::from_iter(result.map_err(|error| format!("the ACLs cannot be read: {error}"))?),
-    };
-    let copied =
-        new.query(Query { with_acls: true, ..Query::default() })?.mirrors.into_values().flat_map(|m| m.copied_acls);
-    let revoked = copied
-        .filter(|acl| acl.permission == Permission::Allow as i8 && settings.selects_acl(acl) && !ours.contains(acl));
-    match listed(revoked) {
-        revoked if revoked.is_empty() => Ok(()),
-        revoked => Err(format!(
-            "the failback would bring back grants that this cluster has revoked: {revoked}. Nothing has changed. Remove them from the other cluster, or add them here again"
-        )),
-    }
-}
-
 /// The quarantine must get the marker of each transaction, or a replay could not tell its outcome.
 fn stop_writes(
     old: &mut Cluster,
@@ -214,7 +191,6 @@ fn stop_writes(
 ) -> Result<(), String> {
     let open = pending.topics.iter().filter(|(name, _)| !before.topics.get(*name).is_some_and(|own| own.is_fenced));
     let ids = BTreeSet::from_iter(open.map(|(_, topic)| topic.source_id));
-    let groups = GroupOffsets::read(&mut old.client, terminal);
     let interrupt = Interrupt::on_signals();
     let wait = |old: &mut Cluster, timeout| {
         interrupt.poll(timeout, || {
@@ -224,8 +200,8 @@ fn stop_writes(
             if old.topics()?.get(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions.values().any(|p| p.leader < 0)) {
                 return Err(format!("a partition of {OFFSETS_TOPIC} has no leader"));
             }
-            require_stable(old, pending)?;
-            groups.require_lowerable(&mut old.client, limits)
+            require_stable(old, pending, None)?;
+            require_lowerable(&mut old.client, limits)
         })
     };
     old.send(Action::Fence(ids.iter().map(|id| (*id, given[SOURCE_CLUSTER_ID].clone())).collect()))?;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use metadata::mirror::{MirrorReport, MirrorSettings};
+use metadata::mirror::MirrorReport;
+use metadata::mirror::settings::Selection;
 
+use super::Cluster;
 use super::output::{grouped, listed, warn};
-use super::{Cluster, settings};
 use crate::client::consumer::{LATEST, TopicPartition};
 use crate::client::groups::{Committer, GroupListing, OFFSETS_TOPIC};
 use crate::client::{Client, ClientError};
@@ -49,26 +50,6 @@ impl GroupOffsets {
         active.map(|(group, _)| group.group_id.as_str()).collect()
     }
 
-    /// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps
-    /// dead members for their session timeout.
-    pub fn require_lowerable(&self, client: &mut Client, limits: &Offsets) -> Result<(), String> {
-        let reads = |offsets: &Offsets| offsets.keys().any(|key| limits.contains_key(key));
-        let mut ids =
-            Vec::from_iter(self.0.iter().filter(|(_, offsets)| reads(offsets)).map(|(group, _)| &group.group_id));
-        if !ids.is_empty() {
-            let current =
-                client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
-            ids.retain(|id| current.iter().any(|group| group.group_id == **id && has_members(group)));
-        }
-        match ids.is_empty() {
-            true => Ok(()),
-            false => Err(format!(
-                "these groups may have read beyond the cut, and their members must stop or time out: {}",
-                listed(ids)
-            )),
-        }
-    }
-
     /// Lowers the offsets that lie above `limits`.
     pub fn lower(self, client: &mut Client, limits: &Offsets, terminal: &mut Terminal<'_>) {
         let (mut lowered, mut failures) = (Vec::new(), Vec::new());
@@ -90,16 +71,49 @@ impl GroupOffsets {
     }
 }
 
-/// Fails while a transaction has offsets for a mirror's topics, because its output may go to other topics.
-pub fn require_stable(cluster: &mut Cluster, mirror: &MirrorReport) -> Result<(), String> {
-    let selection = MirrorSettings::parse(&settings::stored(mirror))?.groups;
+/// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps
+/// dead members for their session timeout.
+pub fn require_lowerable(client: &mut Client, limits: &Offsets) -> Result<(), String> {
+    let mut groups = client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+    groups.retain(|group| has_members(group) && !limits.is_empty());
+    let results = ask_each(client, &groups, |client, group| {
+        let mut keys = Vec::from_iter(offsets_of(client, group)?.into_keys());
+        // A member may not have committed yet.
+        if group.protocol_type == "consumer" {
+            keys.extend(
+                client.describe_group(&group.group_id)?.members.into_iter().flat_map(|member| member.assignment),
+            );
+        }
+        Ok(keys.iter().any(|key| limits.contains_key(key)))
+    });
+    let mut readers = Vec::new();
+    for (GroupListing { group_id: id, .. }, result) in groups.iter().zip(results) {
+        readers.extend(result.map_err(|error| format!("group {id}: {error}"))?.then_some(id));
+    }
+    match readers.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "these groups may have read beyond the cut, and their members must stop or time out: {}",
+            listed(readers)
+        )),
+    }
+}
+
+/// Fails while a transaction has offsets for a mirror's topics, because its output may go to other topics. `None` selects all groups.
+pub fn require_stable(
+    cluster: &mut Cluster,
+    mirror: &MirrorReport,
+    selection: Option<Selection>,
+) -> Result<(), String> {
     let keys = Vec::from_iter(mirror.partitions().map(|(name, number, _)| (name.to_owned(), number)));
-    if selection.is_empty() || keys.is_empty() || has_stable_offsets_topic(cluster)? {
+    if selection.as_ref().is_some_and(Selection::is_empty) || keys.is_empty() || has_stable_offsets_topic(cluster)? {
         return Ok(());
     }
     let mut groups =
         cluster.client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
-    groups.retain(|group| !is_share(group) && selection.contains(&group.group_id));
+    groups.retain(|group| {
+        !is_share(group) && selection.as_ref().is_none_or(|selection| selection.contains(&group.group_id))
+    });
     let results =
         ask_each(&mut cluster.client, &groups, |client, group| client.has_pending_offsets(&group.group_id, &keys));
     for (GroupListing { group_id: id, .. }, result) in groups.iter().zip(results) {

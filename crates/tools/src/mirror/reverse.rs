@@ -1,11 +1,12 @@
 //! Turns a former source into the mirror of the cluster that has taken over. A switchover and a failback both end this way.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::mirror::settings::*;
-use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, ReversedTopic};
+use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, Query, ReversedTopic};
 use protocol::error::ErrorCode;
-use security::acl::AclFilter;
+use security::acl::{AclFilter, Permission};
 
 use super::output::{listed, warn};
 use super::settings::{self, Values};
@@ -123,6 +124,27 @@ impl Reversal {
             ReversedTopic { id: existing[name].id, source_id: topic.id, cuts: cuts.collect() }
         });
         old.send(Action::Reverse(topics.collect()))
+    }
+}
+
+/// The reverse mirror would bring back a grant that was revoked on the old source, but not in its copy.
+pub fn check_grants(old: &mut Cluster, new: &mut Cluster, settings: &MirrorSettings) -> Result<(), String> {
+    if settings.acls.is_empty() || settings.is_partial() {
+        return Ok(());
+    }
+    let ours = match old.client.describe_acls(&AclFilter::ALL) {
+        Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => return Ok(()),
+        result => BTreeSet::from_iter(result.map_err(|error| format!("the ACLs cannot be read: {error}"))?),
+    };
+    let copied =
+        new.query(Query { with_acls: true, ..Query::default() })?.mirrors.into_values().flat_map(|m| m.copied_acls);
+    let revoked = copied
+        .filter(|acl| acl.permission == Permission::Allow as i8 && settings.selects_acl(acl) && !ours.contains(acl));
+    match listed(revoked) {
+        revoked if revoked.is_empty() => Ok(()),
+        revoked => Err(format!(
+            "the reverse mirror would bring back grants that the old source has revoked: {revoked}. Remove them from the cluster that takes over, or add them to the old source again"
+        )),
     }
 }
 

@@ -13,7 +13,7 @@ use protocol::wire::Uuid;
 use super::failover::{await_stop, cuts};
 use super::groups::{GroupOffsets, Offsets, require_stable};
 use super::output::{grouped, listed, or_unknown, warn};
-use super::reverse::{Reversal, await_mirroring};
+use super::reverse::{Reversal, await_mirroring, check_grants};
 use super::wait::{Interrupt, poll};
 use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_state, require_visible, settings};
 use crate::argparse::Parsed;
@@ -91,6 +91,13 @@ impl Switchover<'_> {
         split.into_iter().for_each(|text| warn(terminal, text));
         let reverses = self.can_fence && !parsed.has("no-reverse");
         let reversal = reverses.then(|| self.plan_reversal(&mirror, parsed, terminal)).transpose()?;
+        if let Some(reversal) = &reversal {
+            // The forward mirror may be about to copy a recent revocation.
+            let settings = MirrorSettings::parse(&reversal.settings(&mirror))?;
+            self.destination.query(Query { refreshes: true, ..Query::default() })?;
+            poll(RECHECK_TIME, || check_grants(&mut self.source, self.destination, &settings))
+                .map_err(|why| self.undo(&why))?;
+        }
         let mut fenced_at = None;
         if needs_stop {
             let interrupt = Interrupt::on_signals();
@@ -236,7 +243,7 @@ impl Switchover<'_> {
                 std::thread::sleep(QUIET_TIME);
             }
             self.require_deletions(&mirror)?;
-            require_stable(&mut self.source, &mirror)?;
+            require_stable(&mut self.source, &mirror, Some(MirrorSettings::parse(&settings::stored(&mirror))?.groups))?;
             require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
             if later == ends { require_healthy(mirror) } else { Err("producers still write to the source".to_owned()) }

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use coordinator::OFFSETS_TOPIC;
 use metadata::mirror::{Action, PartitionState, Query};
 use protocol::api::ApiKey;
 use protocol::messages::*;
@@ -30,6 +31,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("two destinations", two_destinations),
     ("many topics", many_topics),
     ("group offsets", group_offsets),
+    ("moving coordinator", moving_coordinator),
     ("snapshot", snapshot),
     ("one bad answer", one_bad_answer),
     ("removed setting", removed_setting),
@@ -298,6 +300,26 @@ fn group_offsets() -> Verdict {
     sites.commit(Destination, 1)?;
     sites.rig.run(10_000);
     sites.await_group(1)
+}
+
+/// The group moves from a broker that has not begun its round to one that has ended it.
+fn moving_coordinator() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    let refresh = Query { refreshes: true, ..Query::default() };
+    let rarely = [("metadata.refresh.interval.ms".to_owned(), Some("3600000".to_owned()))];
+    sites.command(Destination, Action::Alter(rarely.into()))?;
+    let old = sites.leader(Destination, (OFFSETS_TOPIC, 0))?;
+    sites.rig.run(3_000);
+    sites.commit(Source, 2)?;
+    for id in sites.ids(Destination).filter(|id| *id != old) {
+        sites.rig.ask(id, ApiKey::DescribeCluster, 0, &refresh.to_request());
+    }
+    sites.rig.run(1_000);
+    sites.on(Destination).make_leader(OFFSETS_TOPIC, old % 3 + 4);
+    sites.rig.ask(old, ApiKey::DescribeCluster, 0, &refresh.to_request());
+    sites.eventually(|sites| sites.report(Destination).sync_layout.ok_or("no round ends".to_owned()))?;
+    ensure!(sites.committed(Destination)? == Some(2), "each broker has left the group to another");
+    Ok(())
 }
 
 /// A pause and the cuts survive a restart from a metadata snapshot. The lag is unknown until the source answers.

@@ -117,17 +117,17 @@ impl Sites {
 
     /// A switchover that does not finish in time is canceled, and is run again without the old faults.
     pub fn switch_over(&mut self) -> Verdict {
-        if self.drain(8_000).is_err() {
+        let committed = self.drain(8_000).or_else(|_| {
             let destination = CLUSTER_IDS[self.index(Destination)];
             let ids =
                 self.insist(Source, |sites| Ok(sites.on(Source).contact().ok_or("no node runs")?.1.topic_ids.clone()))?;
             self.command(Source, Action::Unfence(ids.values().map(|id| (*id, destination.to_owned())).collect()))?;
             self.converge()?;
             let has_faults = std::mem::take(&mut self.has_faults);
-            self.drain(PATIENCE_MS)?;
+            let result = self.drain(PATIENCE_MS);
             self.has_faults = has_faults;
-        }
-        let committed = self.insist(Source, |sites| sites.committed(Source))?;
+            result
+        })?;
         let promoted = self.promote()?;
         self.write_somewhere(Source)?;
         self.check_nothing_is_cut(&promoted)?;
@@ -137,7 +137,8 @@ impl Sites {
         self.fail_back(&promoted)
     }
 
-    fn drain(&mut self, timeout_ms: i64) -> Verdict {
+    /// Returns the group's offset on the source.
+    fn drain(&mut self, timeout_ms: i64) -> Verdict<Option<i64>> {
         let copies = self.within(timeout_ms, |sites| sites.expect(Destination, PartitionState::Mirroring))?;
         self.fence(&copies)?;
         self.churn(3)?;
@@ -155,14 +156,18 @@ impl Sites {
                 Ok(())
             })
         })?;
+        let before = self.within(timeout_ms, |sites| sites.committed(Source))?;
         self.rig.run(1);
         let asked_ms = self.rig.cluster.now.mono_ms;
         self.query(Destination, &Query { refreshes: true, ..Query::default() });
         self.within(timeout_ms, |sites| {
             let (waited_ms, report) = (sites.rig.cluster.now.mono_ms - asked_ms, sites.report(Destination));
-            ensure!(report.sync_age_ms.is_some_and(|ms| ms <= waited_ms), "no round ends: {:?}", report.problems);
+            let age_ms = report.sync_layout.and(report.sync_age_ms);
+            ensure!(age_ms.is_some_and(|ms| ms <= waited_ms), "no round ends: {:?}", report.problems);
             Ok(())
-        })
+        })?;
+        ensure!(self.committed(Source)? == before, "a commit that had timed out has taken effect during the round");
+        Ok(before)
     }
 
     /// Ends all faults, applies the remedies of failed partitions, and checks everything once the copy has caught up.
