@@ -13,6 +13,8 @@ use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
+use crate::fetch_window::FetchWindow;
+
 /// The next request waits this long for the records of the last response to be written. After that it leaves out the
 /// partitions on the slow disk.
 const WRITE_WAIT_MS: i64 = 20;
@@ -77,6 +79,7 @@ pub struct Fetcher {
     wants_new_session: bool,
     /// A source's last response had news of all partitions in the session, as of this time.
     answered_ms: Option<i64>,
+    window: FetchWindow,
 }
 
 impl Fetcher {
@@ -97,6 +100,7 @@ impl Fetcher {
             is_waiting_for_writes: false,
             wants_new_session: false,
             answered_ms: None,
+            window: FetchWindow::NEW,
         }
     }
 
@@ -353,8 +357,15 @@ impl Fetcher {
         self.wants_new_session = true;
     }
 
+    /// Limits the size of a request to a source, and delays the next one. All fetchers use the same ticks, so both clusters wake once for them.
+    pub fn pace_source_request(&mut self, request: &mut FetchRequest<'_>, interval_ms: i64, now: Now) {
+        request.max_bytes = request.max_bytes.min(self.window.on_request(now.mono_ms));
+        self.not_before_ms = now.mono_ms + interval_ms - now.mono_ms.rem_euclid(interval_ms.max(1));
+    }
+
     /// Another cluster's quotas apply to its mirrors (KIP-219). A throttled response is empty whatever the logs hold.
-    pub fn on_source_response(&mut self, response: &FetchResponse<'_>, now: Now) {
+    pub fn on_source_response(&mut self, response: &FetchResponse<'_>, bytes: usize, now: Now) {
+        self.window.on_response(bytes, now.mono_ms);
         match response.throttle_time_ms {
             ms @ 1.. => self.not_before_ms = now.mono_ms + i64::from(ms).min(THROTTLE_MS_MAX),
             _ if response.error_code == 0 => self.answered_ms = Some(now.mono_ms),
@@ -376,13 +387,12 @@ impl Fetcher {
     /// `until_ms`. Its request names the old one, which frees that slot of the leader's cache.
     pub fn on_failure(&mut self, until_ms: i64) {
         let old_session = self.session_id;
+        if self.in_flight {
+            self.window = FetchWindow::NEW;
+        }
         self.on_request_ended();
         self.forget_session();
         (self.session_id, self.not_before_ms) = (old_session, until_ms);
-    }
-
-    pub fn hold_until(&mut self, ms: i64) {
-        self.not_before_ms = ms;
     }
 
     /// Ends the backoff, because the leader is reachable again or has restarted.

@@ -6,6 +6,7 @@
 //! fetch session. Nothing here sends anything: requests are values that the node sends. The
 //! numbered rules are those of `docs/replication.md`.
 
+mod fetch_window;
 mod fetcher;
 mod isr;
 mod leader;

@@ -289,14 +289,7 @@ pub(crate) fn offset_commit(
         Ok(found) => found,
         Err(code) => return Ok(call.refuse(&request, code)),
     };
-    for (asked, topic) in
-        request.topics.iter_mut().zip(&topics).take_while(|_| !call.world.image.mirrors.cuts.is_empty())
-    {
-        for p in &mut asked.partitions {
-            let key = PartitionKey::new(topic.id, p.partition_index);
-            super::mirrors::lower_to_cut(call, key, &mut p.committed_offset, &mut p.committed_leader_epoch);
-        }
-    }
+    super::mirrors::lower_to_cuts(call, &mut request, &topics);
     shard.commit_offsets(&request, call.version(), &topics, token, call.world.now);
     if request.generation_id_or_member_epoch < 0
         && gateway.may_be_reset(call.cx, &request.group_id)

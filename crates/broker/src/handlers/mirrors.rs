@@ -3,8 +3,11 @@
 use ::metadata::controller::{Controller, ControllerResult, run_mirror_command};
 use ::metadata::mirror::settings::SOURCE_CLUSTER_ID;
 use ::metadata::mirror::{Command, CommandResult, MirrorReport, Query, Report, Wire};
+use coordinator::OffsetTopic;
 use protocol::error::ErrorCode;
-use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, DescribeClusterRequest, DescribeClusterResponse};
+use protocol::messages::{
+    CreateTopicsRequest, CreateTopicsResponse, DescribeClusterRequest, DescribeClusterResponse, OffsetCommitRequest,
+};
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
@@ -66,6 +69,17 @@ pub(super) fn lower_to_cut(call: &Call<'_>, key: PartitionKey, offset: &mut i64,
     let cut = call.world.image.mirrors.cut_before(key, Offset(*offset), LeaderEpoch(*leader_epoch));
     if let Some(cut) = cut.filter(|_| call.cx.principal.is_some()) {
         (*offset, *leader_epoch) = (cut.0, -1);
+    }
+}
+
+pub(super) fn lower_to_cuts(call: &Call<'_>, request: &mut OffsetCommitRequest<'_>, topics: &[OffsetTopic]) {
+    for (asked, topic) in
+        request.topics.iter_mut().zip(topics).take_while(|_| !call.world.image.mirrors.cuts.is_empty())
+    {
+        for p in &mut asked.partitions {
+            let key = PartitionKey::new(topic.id, p.partition_index);
+            lower_to_cut(call, key, &mut p.committed_offset, &mut p.committed_leader_epoch);
+        }
     }
 }
 

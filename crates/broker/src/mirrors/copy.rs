@@ -35,7 +35,7 @@ const CONSENT_MS: i64 = 60_000;
 /// A shorter lag may be only a fetch that waits for records.
 const STORED_LAG_MS_MIN: i64 = 3_000;
 const STORED_LAG_STEP_MS: i64 = 60_000;
-const UNREACHABLE: Fault = Fault::Transient("the source's leader cannot be reached at its advertised address");
+const UNREACHABLE: Fault = Fault::Transient("the source's leader does not answer in time at its advertised address");
 
 enum Phase {
     /// The partition waits for metadata that were asked for at this time or later.

@@ -38,7 +38,9 @@ impl Fault {
             | InconsistentTopicId
             | OffsetNotAvailable
             | ReplicaNotAvailable
-            | KafkaStorageError => Fault::Transient("the source's partition has no working leader"),
+            | KafkaStorageError => {
+                Fault::Transient("the source's partition has no leader that can read its disk or remote store")
+            }
             code => Fault::Refused(code),
         }
     }

@@ -55,7 +55,14 @@ impl Promotion {
             let aborted = listed.map(|(first_offset, producer_id, _)| OpenTransaction { producer_id, first_offset });
             let (aborted, aborted_count) = (aborted.collect(), open().count() as i32);
             let source_end = if self.source_end.is_known() { self.source_end.max(offset) } else { Offset::NONE };
-            return Some(Cut { offset, source_end, aborted, aborted_count, ..*stored });
+            return Some(Cut {
+                offset,
+                source_end,
+                aborted,
+                aborted_count,
+                log_start: log.log_start_offset(),
+                ..*stored
+            });
         } else if self.has_markers {
             return Some(Cut { is_complete: true, ..stored.clone() });
         }

@@ -149,7 +149,7 @@ impl Source {
             Contact::Denied => "refuses the login; change it with `zwirn mirror alter --mirror-config`",
             Contact::NoCredentials => "needs a token or a ticket, which this broker cannot get",
             Contact::Refused => "refuses connections",
-            Contact::Unreached => "cannot be reached, or its TLS handshake fails",
+            Contact::Unreached => "cannot be reached, or TLS fails; this broker's log has the details",
             Contact::Silent => "does not answer",
             _ => "closes the connection; check security.protocol",
         };

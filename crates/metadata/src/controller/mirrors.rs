@@ -176,9 +176,7 @@ impl MirrorChange<'_> {
                 time_ms: now.wall_ms,
                 source_end: Offset::NONE,
                 deleted_end: Offset::NONE,
-                is_complete: false,
-                aborted_count: 0,
-                aborted: Vec::new(),
+                ..Cut::default()
             };
             let mut records = Vec::new();
             for key in keys_of(topic) {

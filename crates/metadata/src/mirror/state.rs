@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `config.MIRROR.KEY` | The setting |
 //! | `topic.TOPIC_ID` | `MIRROR STATE SOURCE_TOPIC_ID` |
-//! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction |
+//! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction, then `LOG_START` |
 //! | `behind.TOPIC_ID.PARTITION` | The wall-clock time since which a copy has lacked records |
 //! | `fence.TOPIC_ID` | `MIRROR DESTINATION_CLUSTER_ID` |
 //! | `acl.ACL_ID` | The mirror that has copied the ACL, or `@SOURCE_CLUSTER_ID` once that mirror is deleted |
@@ -84,9 +84,21 @@ pub struct Cut {
     pub aborted_count: i32,
     /// The oldest [`Cut::TRANSACTIONS_MAX`] transactions that were open at the cut.
     pub aborted: Vec<OpenTransaction>,
+    /// The copy's log start at the failover.
+    pub log_start: Offset,
 }
 
-wire_struct!(Cut { offset, promotion_epoch, time_ms, source_end, deleted_end, is_complete, aborted_count, aborted });
+wire_struct!(Cut {
+    offset,
+    promotion_epoch,
+    time_ms,
+    source_end,
+    deleted_end,
+    is_complete,
+    aborted_count,
+    aborted,
+    log_start
+});
 
 impl Cut {
     /// This many fit into the value of a key.
@@ -111,7 +123,8 @@ impl Cut {
             deleted_end: words.next()?.parse().ok()?,
             is_complete: words.next()?.parse().ok()?,
             aborted_count: words.next()?.parse().ok()?,
-            aborted: words.map_while(transaction).collect(),
+            aborted: words.clone().map_while(transaction).collect(),
+            log_start: words.find_map(|word| word.parse().ok()).unwrap_or(Offset::ZERO),
         })
     }
 }
@@ -306,11 +319,13 @@ pub(crate) fn cut_record(key: PartitionKey, cut: Option<&Cut>) -> Record {
                     is_complete,
                     aborted_count,
                     aborted,
+                    log_start,
                 }: &Cut| {
         let head =
             format!("{offset} {promotion_epoch} {time_ms} {source_end} {deleted_end} {is_complete} {aborted_count}");
         let listed = aborted.iter().take(Cut::TRANSACTIONS_MAX);
         listed.fold(head, |text, open| text + &format!(" {}:{}", open.producer_id, open.first_offset))
+            + &format!(" {log_start}")
     };
     record(format_args!("cut.{}.{}", key.topic_id, key.partition), cut.map(text))
 }
@@ -333,7 +348,7 @@ mod tests {
 
     #[test]
     fn a_failbacks_stored_cut_lowers_only_positions_of_the_old_history() {
-        let (key, text) = (PartitionKey::new(Uuid::ZERO, 0), "100 100107 1798000000000 120 3 true 2 7:90 8:95");
+        let (key, text) = (PartitionKey::new(Uuid::ZERO, 0), "100 100107 1798000000000 120 3 true 2 7:90 8:95 4");
         let cut = Cut::parse(text).expect("valid");
         assert!(matches!(cut_record(key, Some(&cut)), MetadataRecord::Config(r) if r.value.as_deref() == Some(text)));
         assert_eq!(cut.stable_offset(), Offset(90));

@@ -64,7 +64,7 @@ pub fn run(
     check_grants(old, &mut new, &reverse_settings).map_err(|why| format!("{why}. Nothing has changed"))?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
     stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
-    GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, terminal);
+    GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, true, terminal);
     let result = reversal.apply(old, &forward).and_then(|()| await_mirroring(old, &forward, timeout));
     let options = replay_options(parsed, &reversal.given[BOOTSTRAP_SERVERS]);
     if let Err(why) = result {
@@ -80,6 +80,9 @@ pub fn run(
         new.id
     ));
     reversal.warn_if_partial(&forward, terminal);
+    if reverse_settings.copied_settings.follows_log_start() {
+        warn_of_starts(&old.report()?, &new.report()?, terminal);
+    }
     let is_copied = |name| forward.topics.contains_key(name) || reversal.existing.topics.get(name).is_some_and(is_copy);
     let selection = MirrorSettings::parse(&settings::stored(&forward))?;
     let left = Vec::from_iter(local.keys().filter(|name| selection.selects_topic(name) && !is_copied(*name)));
@@ -95,7 +98,14 @@ pub fn run(
 /// A partition that was added after the failover shares no record with the old source. Its leader epochs begin at the topic's highest.
 fn cut_added_partitions(topic: &mut TopicReport) {
     let Some(last) = topic.cuts.values().next_back().filter(|cut| cut.is_complete) else { return };
-    let cut = Cut { offset: Offset::ZERO, source_end: Offset::NONE, aborted_count: 0, aborted: Vec::new(), ..*last };
+    let cut = Cut {
+        offset: Offset::ZERO,
+        log_start: Offset::ZERO,
+        source_end: Offset::NONE,
+        aborted_count: 0,
+        aborted: Vec::new(),
+        ..*last
+    };
     for (number, _) in topic.partitions.iter().filter(|(_, p)| p.state == PartitionState::Stopped) {
         topic.cuts.entry(*number).or_insert_with(|| cut.clone());
     }
@@ -145,8 +155,12 @@ fn check_retention(
         let limit = |key: &str| ours.get(key)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0);
         if settings.copied_settings.follows_log_start() {
             let oldest_ms = limit("retention.ms").map_or(0, |ms| (now_ms - ms).max(0));
-            let expired =
-                pending.topics[name].partitions.iter().filter(|(_, p)| p.log_start > p.deleted_end.max(Offset::ZERO));
+            // Only a deletion since the failover is meant for this cluster too.
+            let topic = &pending.topics[name];
+            let expired = topic.partitions.iter().filter(|(number, p)| {
+                let is_recent = topic.cuts.get(number).is_none_or(|cut| p.deleted_end > cut.log_start);
+                p.log_start > Offset::ZERO && (p.log_start > p.deleted_end || !is_recent)
+            });
             // Size retention leaves at least its limit.
             let expired = expired.filter(|(_, p)| limit("retention.bytes").is_none_or(|bytes| p.size_bytes < bytes));
             lookups.extend(expired.map(|(number, _)| ((name.clone(), *number), oldest_ms)));
@@ -165,7 +179,7 @@ fn check_retention(
             obstacles.push((
                 format!("{name}-{number}"),
                 format!(
-                    "the offsets below {start} have expired there, but are within retention.ms and retention.bytes here"
+                    "the offsets below {start} are gone there, but are within retention.ms and retention.bytes here"
                 ),
             ));
         }
@@ -178,6 +192,22 @@ fn check_retention(
          topic.properties.exclude of --mirror-config. To give them up, change the settings or delete the records here",
         grouped(obstacles).join("; ")
     ))
+}
+
+/// A mirror never copies records below its own log start.
+fn warn_of_starts(old: &MirrorReport, new: &MirrorReport, terminal: &mut Terminal<'_>) {
+    let lacking = listed(old.partitions().filter_map(|(name, number, copy)| {
+        let original = new.topics.get(name)?.partitions.get(&number).filter(|p| p.state == PartitionState::Stopped)?;
+        (copy.log_start > original.log_start).then(|| format!("{name}-{number} below offset {}", copy.log_start))
+    }));
+    if !lacking.is_empty() {
+        warn(
+            terminal,
+            format_args!(
+                "only the other cluster has these records: {lacking}. Delete them there, or replay the quarantine and delete the copy to copy it again"
+            ),
+        );
+    }
 }
 
 /// The quarantine must get the marker of each transaction, or a replay could not tell its outcome.

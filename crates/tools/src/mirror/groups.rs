@@ -50,11 +50,15 @@ impl GroupOffsets {
         active.map(|(group, _)| group.group_id.as_str()).collect()
     }
 
-    /// Lowers the offsets that lie above `limits`.
-    pub fn lower(self, client: &mut Client, limits: &Offsets, terminal: &mut Terminal<'_>) {
+    /// Lowers the offsets that lie above `limits`. If the logs are about to be truncated there, it resets every share partition, because
+    /// that may have acknowledged records beyond its start offset.
+    pub fn lower(self, client: &mut Client, limits: &Offsets, truncates: bool, terminal: &mut Terminal<'_>) {
         let (mut lowered, mut failures) = (Vec::new(), Vec::new());
         for (group, offsets) in self.0 {
-            let limit = |(key, offset)| limits.get(&key).filter(|limit| **limit < offset).map(|limit| (key, *limit));
+            let resets = truncates && is_share(&group);
+            let limit = |(key, offset): (_, i64)| {
+                limits.get(&key).filter(|limit| resets || **limit < offset).map(|limit| (key, offset.min(*limit)))
+            };
             let offsets: Offsets = offsets.into_iter().filter_map(limit).collect();
             match (!offsets.is_empty()).then(|| commit(client, &group, &offsets)) {
                 Some(Ok(())) => lowered.push(group.group_id),
@@ -63,10 +67,10 @@ impl GroupOffsets {
             }
         }
         if !lowered.is_empty() {
-            terminal.row(format_args!("Lowered the offsets of these groups to the cut: {}.", listed(lowered)));
+            terminal.row(format_args!("These groups no longer have progress beyond the cut: {}.", listed(lowered)));
         }
         for line in grouped(failures) {
-            warn(terminal, format_args!("these groups have offsets beyond the cut, and can skip records: {line}"));
+            warn(terminal, format_args!("these groups may have read beyond the cut, and can skip records: {line}"));
         }
     }
 }

@@ -170,7 +170,7 @@ pub fn recover(
     let cuts =
         Offsets::from_iter(failed.iter().filter_map(|(name, n, p)| Some((((*name).to_owned(), *n), p.diverges_at?.0))));
     if !cuts.is_empty() {
-        GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, terminal);
+        GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, true, terminal);
     }
     cluster.query(Query { recovers, refreshes: true, ..Query::default() })?;
     let after = poll(timeout, || {

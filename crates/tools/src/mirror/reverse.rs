@@ -96,7 +96,7 @@ impl Reversal {
         let tiered = old.topics_with(&names, "remote.storage.enable", "true")?;
         if !tiered.is_empty() {
             return Err(format!(
-                "these topics are tiered on the source, so they cannot become copies: {}",
+                "these topics are tiered on the source, so they cannot become copies: {}. Deleting such a topic there lets it be copied again, so first save any records that only it has",
                 listed(tiered)
             ));
         }

@@ -265,7 +265,8 @@ pub fn run(
         is_dry_run: parsed.has("dry-run"),
         is_compacted,
         index: ReplayIndex::default(),
-        keeps_partitions: shape(client, target).zip(of_source).is_some_and(|(target, source)| target.0 == source.0),
+        keeps_partitions: is_original
+            || shape(client, target).zip(of_source).is_some_and(|(target, source)| target.0 == source.0),
         history: &history,
         expiry_ms,
         expiring: 0,

@@ -343,10 +343,9 @@ fn send_fetch(
     };
     if let Some(request) = fetcher.wake_up_request(broker_epoch) {
         outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request: encode(request) }));
-    } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
-        if let Some(interval_ms @ 1..) = source.map(|source| source.interval_ms) {
-            // All fetchers use the same ticks, so both clusters wake once for them.
-            fetcher.hold_until(world.now.mono_ms + interval_ms - world.now.mono_ms.rem_euclid(interval_ms));
+    } else if let Some(mut request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
+        if let Some(source) = source {
+            fetcher.pace_source_request(&mut request, source.interval_ms, world.now);
         }
         outcomes.push(Outcome::Send(PeerRequest::Fetch { fetcher: id, peer, request: encode(request) }));
     }

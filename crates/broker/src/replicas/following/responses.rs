@@ -114,7 +114,7 @@ impl ResponseHandler<'_> {
         let (source, mut is_denied) = (self.fetchers.source(id), false);
         if let Some(source) = source {
             source.translate_response(&mut response, world);
-            fetcher.on_source_response(&response, world.now);
+            fetcher.on_source_response(&response, body.len(), world.now);
         }
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
