@@ -26,10 +26,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     a.run(&format!("consumer-groups --reset-offsets --to-earliest --execute --topic {TOPIC}{groups}"))?;
     clients.connect(&a)?.run(&["begin-offset pending"])?;
     b.expect_refusal("mirror switchover dr --timeout 1", "offsets of the group billing is open")?;
-    eventually("a write after the refusal", || {
-        let (code, _) = wire::produce(source.node(1).port, TOPIC, &Batch::good().bytes())?;
-        expect(code == 0, || format!("the source answers with error {code}"))
-    })?;
+    write_record(&source)?;
     clients.run(&["commit pending"])?;
     b.run("mirror switchover dr")?;
     let offsets = clients.connect(&b)?.run(&["offsets"])?;
@@ -37,7 +34,13 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     change_grant(&b, "--remove --force", "early")?;
     wait_for_revocation(&a, "early")?;
 
+    a.run("mirror failover dr")?;
+    // A share group acknowledges records beyond the cut, and has to get those that replace them.
+    b.run(&format!("share-groups --reset-offsets --to-latest --execute --topic {TOPIC} --group packers"))?;
+    [&destination, &destination, &source].into_iter().try_for_each(write_record)?;
+    take_jobs(&b, 2)?;
     check_failback(&b, &a)?;
+    take_jobs(&b, 1)?;
     check_replacement(&a, &b)?;
     source.done();
     destination.done();
@@ -48,7 +51,6 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
 fn check_failback(old: &Endpoint<'_>, new: &Endpoint<'_>) -> Result<(), String> {
     let failback = format!("mirror failback dr --from {}", new.servers);
     let keep_forever = format!("configs --topic {TOPIC} --alter --add-config retention.ms=-1");
-    new.run("mirror failover dr")?;
     change_grant(new, "--add", "new")?;
     change_grant(old, "--remove --force", "late")?;
     old.run(&keep_forever)?;
@@ -75,6 +77,20 @@ fn check_replacement(source: &Endpoint<'_>, copy: &Endpoint<'_>) -> Result<(), S
     expect(!list.stdout.contains("User:new"), || list.complaint("a writable topic has got the source's grant"))?;
     copy.run(&format!("topics --delete --topic {TOPIC}"))?;
     wait_for_revocation(copy, "old")
+}
+
+fn write_record(cluster: &Cluster) -> Result<(), String> {
+    eventually("a write", || {
+        let (code, _) = wire::produce(cluster.node(1).port, TOPIC, &Batch::good().bytes())?;
+        expect(code == 0, || format!("the node answers with error {code}"))
+    })
+}
+
+fn take_jobs(cluster: &Endpoint<'_>, count: usize) -> Result<(), String> {
+    let output = cluster.run(&format!(
+        "console-share-consumer --topic {TOPIC} --group packers --max-messages {count} --timeout-ms 30000"
+    ))?;
+    expect(output.stdout.lines().count() == count, || output.complaint("the share group has skipped records"))
 }
 
 fn change_grant(cluster: &Endpoint<'_>, change: &str, user: &str) -> Result<(), String> {

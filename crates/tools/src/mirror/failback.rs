@@ -83,15 +83,7 @@ pub fn run(
     if reverse_settings.copied_settings.follows_log_start() {
         warn_of_starts(&old.report()?, &new.report()?, terminal);
     }
-    let is_copied = |name| forward.topics.contains_key(name) || reversal.existing.topics.get(name).is_some_and(is_copy);
-    let selection = MirrorSettings::parse(&settings::stored(&forward))?;
-    let left = Vec::from_iter(local.keys().filter(|name| selection.selects_topic(name) && !is_copied(*name)));
-    if reversal.is_whole && !left.is_empty() {
-        warn(
-            terminal,
-            format_args!("the other cluster has no copy of these topics, so they stay writable here: {}", listed(left)),
-        );
-    }
+    warn_of_uncopied(&local, &forward, &reversal, terminal)?;
     print_replays(old, &forward, &options, terminal)
 }
 
@@ -192,6 +184,24 @@ fn check_retention(
          topic.properties.exclude of --mirror-config. To give them up, change the settings or delete the records here",
         grouped(obstacles).join("; ")
     ))
+}
+
+fn warn_of_uncopied(
+    local: &BTreeMap<String, Topic>,
+    forward: &MirrorReport,
+    reversal: &Reversal,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let is_copied = |name| forward.topics.contains_key(name) || reversal.existing.topics.get(name).is_some_and(is_copy);
+    let selection = MirrorSettings::parse(&settings::stored(forward))?;
+    let left = Vec::from_iter(local.keys().filter(|name| selection.selects_topic(name) && !is_copied(*name)));
+    if reversal.is_whole && !left.is_empty() {
+        warn(
+            terminal,
+            format_args!("the other cluster has no copy of these topics, so they stay writable here: {}", listed(left)),
+        );
+    }
+    Ok(())
 }
 
 /// A mirror never copies records below its own log start.

@@ -197,7 +197,7 @@ impl ResponseHandler<'_> {
         self.adopt_epochs(leader, partition, asked.offset, data);
         let fed = match fed {
             Ok(fed) => fed,
-            Err(error) => return self.on_append_error(partition, asked.offset, error, world),
+            Err(error) => return self.on_append_error(partition, asked.offset, log_start, error, world),
         };
         self.report_log_start(key, &fed);
         if fed.appended || fed.high_watermark_moved {
@@ -267,6 +267,7 @@ impl ResponseHandler<'_> {
         &self,
         partition: &Partition,
         offset: Offset,
+        leaders_start: Offset,
         error: AppendError,
         world: &World<'_>,
     ) -> FetcherOutcome {
@@ -275,6 +276,12 @@ impl ResponseHandler<'_> {
             // The log's last batch is suspect, and ends in the middle of one of the leader's.
             AppendError::Unexpected { expected, got } if got < expected && ends_in_hole(partition.log(), expected) => {
                 self.notices.push(Notice::Truncate(partition.key, Truncation::To(got, Reason::Damaged)));
+            }
+            // The leader knows no epochs below its log start, so a diverged log was cut only there, within the leader's first batch.
+            // A shorter log starts over.
+            AppendError::Unexpected { expected, got } if got < expected && expected == leaders_start => {
+                let to = expected - 1;
+                self.notices.push(Notice::Truncate(partition.key, Truncation::To(to, partition.divergence_reason(to))));
             }
             error => {
                 tracing::error!(topic = partition.topic, partition = partition.key.partition, offset = offset.0, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");

@@ -20,6 +20,7 @@ type Case = fn() -> Verdict;
 pub const ALL: &[(&str, Case)] = &[
     ("colliding producer ids", colliding_producer_ids),
     ("log start", log_start),
+    ("start within a batch", start_within_batch),
     ("restarted source", restarted_source),
     ("reused epoch", reused_epoch),
     ("compacted recovery", compacted_recovery),
@@ -93,6 +94,26 @@ fn log_start() -> Verdict {
         ensure!(offsets == (start..end), "the copy has {offsets:?} instead of {start}..{end}");
     }
     sites.switch_over()?;
+    sites.converge()
+}
+
+/// A follower misses a failback, and its leader's log then starts within a batch at whose offsets the follower has other records.
+fn start_within_batch() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    let promoted = sites.promote()?;
+    for side in [Source, Source, Destination] {
+        write(sites, side)?;
+    }
+    let [old, new] = [Source, Destination].map(|side| sites.leader_log(side, FIRST).unwrap_or_default());
+    let last = old.batches.keys().find(|last| new.offsets.contains(last) && !new.batches.contains_key(last));
+    let start = last.ok_or("both logs have the same batches")? + 1;
+    let follower = sites.leader(Source, FIRST)? % 3 + 1;
+    sites.rig.stop(follower, Stop::Kill, 0);
+    sites.fail_back(&promoted)?;
+    sites.eventually(Sites::failed_or_caught_up)?;
+    sites.on(Source).delete_records(start);
+    sites.eventually(Sites::failed_or_caught_up)?;
+    sites.ledger.entries.clear();
     sites.converge()
 }
 

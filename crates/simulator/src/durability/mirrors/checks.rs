@@ -19,7 +19,9 @@ const FRESH_MS: i64 = 5_000;
 pub struct ReplicaLog {
     pub offsets: Range<i64>,
     /// The keys are the batches' last offsets.
-    batches: BTreeMap<i64, Vec<u8>>,
+    pub batches: BTreeMap<i64, Vec<u8>>,
+    /// The broker has reported damage, such as first batches that a truncation has left out.
+    is_repairing: bool,
     /// The id at each offset.
     pub records: BTreeMap<i64, u32>,
 }
@@ -27,8 +29,9 @@ pub struct ReplicaLog {
 impl ReplicaLog {
     fn read(rig: &Rig, id: i32, (topic, number): TopicPartition) -> Option<ReplicaLog> {
         let status = rig.cluster.members[&id].node.as_ref()?.status().broker?;
+        let is_repairing = status.damaged_replicas > 0;
         let status = status.partitions.iter().find(|p| p.topic == topic && p.partition == number)?;
-        let mut log = ReplicaLog { offsets: status.log_start..status.log_end, ..Default::default() };
+        let mut log = ReplicaLog { offsets: status.log_start..status.log_end, is_repairing, ..Default::default() };
         let bytes = rig.disk(id).files_with(Path::new(&format!("{}/{topic}-{number}", LOG_DIRS[0])), ".log").concat();
         let (mut rest, mut scratch) = (&bytes[..], Scratch::default());
         for batch in Batches::new(&bytes).map_while(Result::ok) {
@@ -43,7 +46,8 @@ impl ReplicaLog {
 
     /// Returns the first offset at which this log is not a prefix of the source. Each replica runs its own cleaner.
     fn difference(&self, source: &ReplicaLog, is_compacted: bool) -> Option<i64> {
-        (self.offsets.start.max(source.offsets.start)..self.offsets.end).find(|at| match is_compacted {
+        let first = if self.is_repairing { *self.batches.keys().next()? } else { 0 };
+        (self.offsets.start.max(source.offsets.start).max(first)..self.offsets.end).find(|at| match is_compacted {
             true => {
                 *at >= source.offsets.end
                     || self.records.get(at).zip(source.records.get(at)).is_some_and(|(a, b)| a != b)

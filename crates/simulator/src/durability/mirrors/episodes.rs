@@ -50,6 +50,8 @@ fn power_loss(sites: &mut Sites) -> Verdict {
     sites.ids(Destination).for_each(|id| sites.rig.stop(id, Stop::PowerLoss, sites.rng.u64(..)));
     // The quarantine does not flush a short tail that the log had not flushed either.
     sites.ledger.entries.retain(|entry| entry.home.is_some());
+    // A recovery's truncation may be unflushed too. The partition then stops again.
+    sites.has_source_loss |= sites.has_recovered;
     sites.heal(Destination);
     Ok(())
 }

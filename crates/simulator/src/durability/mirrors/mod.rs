@@ -51,6 +51,7 @@ struct Sites {
     has_faults: bool,
     /// The source has lost records, and the operator has not dealt with that yet.
     has_source_loss: bool,
+    has_recovered: bool,
     link_broken_since_ms: Option<i64>,
     ledger: Ledger,
 }
@@ -83,6 +84,7 @@ impl Sites {
             is_reversed: false,
             has_faults: false,
             has_source_loss: false,
+            has_recovered: false,
             link_broken_since_ms: None,
             ledger: Ledger::default(),
         };

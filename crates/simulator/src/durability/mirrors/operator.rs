@@ -192,6 +192,7 @@ impl Sites {
     }
 
     pub fn recover(&mut self, partition: TopicPartition) -> Verdict {
+        self.has_recovered = true;
         let copied = self.leader_log(Destination, partition)?.records.into_iter().filter(|_| partition.0 == TOPIC);
         self.ledger.entries.extend(copied.map(|(offset, id)| workload::Entry { partition, offset, id, home: None }));
         let recovers = Vec::from_iter(self.on(Destination).partition(partition.0).map(|(id, _)| id));
