@@ -10,6 +10,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic, ReplicaState};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::{FetchRequest, FetchResponse};
+use protocol::records::Batches;
 use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
@@ -80,6 +81,8 @@ pub struct Fetcher {
     /// A source's last response had news of all partitions in the session, as of this time.
     answered_ms: Option<i64>,
     window: FetchWindow,
+    /// The first partition for which a source's last response had no room. Only a source with a session lets the partitions take turns.
+    starved: Option<PartitionKey>,
 }
 
 impl Fetcher {
@@ -101,6 +104,7 @@ impl Fetcher {
             wants_new_session: false,
             answered_ms: None,
             window: FetchWindow::NEW,
+            starved: None,
         }
     }
 
@@ -359,6 +363,7 @@ impl Fetcher {
 
     /// Limits the size of a request to a source, and delays the next one. All fetchers use the same ticks, so both clusters wake once for them.
     pub fn pace_source_request(&mut self, request: &mut FetchRequest<'_>, interval_ms: i64, now: Now) {
+        self.starved.take().and_then(|key| rotate_to(key, &mut request.topics));
         request.max_bytes = request.max_bytes.min(self.window.on_request(now.mono_ms));
         self.not_before_ms = now.mono_ms + interval_ms - now.mono_ms.rem_euclid(interval_ms.max(1));
     }
@@ -366,6 +371,15 @@ impl Fetcher {
     /// Another cluster's quotas apply to its mirrors (KIP-219). A throttled response is empty whatever the logs hold.
     pub fn on_source_response(&mut self, response: &FetchResponse<'_>, bytes: usize, now: Now) {
         self.window.on_response(bytes, now.mono_ms);
+        let topics = response.responses.iter().filter(|_| response.session_id == 0);
+        self.starved = topics.flat_map(|topic| topic.partitions.iter().map(move |data| (topic, data))).find_map(
+            |(topic, data)| {
+                let key = PartitionKey::new(topic.topic_id, data.partition_index);
+                let has_batch =
+                    data.records.as_ref().is_some_and(|records| Batches::new(records.bytes()).next().is_some());
+                (!has_batch && self.sent.get(&key)?.offset.0 < data.high_watermark).then_some(key)
+            },
+        );
         match response.throttle_time_ms {
             ms @ 1.. => self.not_before_ms = now.mono_ms + i64::from(ms).min(THROTTLE_MS_MAX),
             _ if response.error_code == 0 => self.answered_ms = Some(now.mono_ms),
@@ -407,6 +421,16 @@ impl Fetcher {
         self.leaving.clear();
         self.changed.extend(self.wanted.iter().copied());
     }
+}
+
+/// Makes a request begin with this partition, which splits its topic.
+fn rotate_to(key: PartitionKey, topics: &mut Vec<FetchTopic<'_>>) -> Option<()> {
+    let at = topics.iter().position(|topic| topic.topic_id == key.topic_id)?;
+    topics.rotate_left(at);
+    let partitions = Vec::from_iter(topics[0].partitions.extract_if(.., |p| p.partition < key.partition));
+    topics.push(FetchTopic { topic_id: key.topic_id, partitions, ..Default::default() });
+    topics.retain(|topic| !topic.partitions.is_empty());
+    Some(())
 }
 
 /// The epoch wraps around to 1, because 0 requests a new session.

@@ -1,7 +1,7 @@
 //! Tries the switchovers and failbacks that `zwirn mirror` has to refuse, and their remedies. It also follows revoked grants through
 //! both directions and through a mirror's replacement.
 
-use super::{AUTHORIZER, Clients, Endpoint, SETTINGS, TOPIC, client_jars, eventually};
+use super::{AUTHORIZER, Clients, Endpoint, PARTITIONS, SETTINGS, TOPIC, client_jars, eventually};
 use crate::batch::Batch;
 use crate::cluster::Cluster;
 use crate::env::{Env, Side, expect};
@@ -24,19 +24,24 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
 
     let groups = String::from_iter((0..GROUPS).map(|number| format!(" --group idle-{number}")));
     a.run(&format!("consumer-groups --reset-offsets --to-earliest --execute --topic {TOPIC}{groups}"))?;
+    reset_share_group(&a)?;
     clients.connect(&a)?.run(&["begin-offset pending"])?;
     b.expect_refusal("mirror switchover dr --timeout 1", "offsets of the group billing is open")?;
     write_record(&source)?;
+    // The source's share group has not taken this job, so the mirror gives it back.
+    b.wait_for("share-groups --describe --group packers", TOPIC)?;
+    take_jobs(&b, 1)?;
     clients.run(&["commit pending"])?;
     b.run("mirror switchover dr")?;
+    take_jobs(&b, 1 + PARTITIONS as usize)?;
     let offsets = clients.connect(&b)?.run(&["offsets"])?;
     expect(offsets.ends_with('1'), || format!("the transaction's offset is missing from {offsets:?}"))?;
     change_grant(&b, "--remove --force", "early")?;
     wait_for_revocation(&a, "early")?;
 
     a.run("mirror failover dr")?;
+    [&a, &b].into_iter().try_for_each(reset_share_group)?;
     // A share group acknowledges records beyond the cut, and has to get those that replace them.
-    b.run(&format!("share-groups --reset-offsets --to-latest --execute --topic {TOPIC} --group packers"))?;
     [&destination, &destination, &source].into_iter().try_for_each(write_record)?;
     take_jobs(&b, 2)?;
     check_failback(&b, &a)?;
@@ -84,6 +89,11 @@ fn write_record(cluster: &Cluster) -> Result<(), String> {
         let (code, _) = wire::produce(cluster.node(1).port, TOPIC, &Batch::good().bytes())?;
         expect(code == 0, || format!("the node answers with error {code}"))
     })
+}
+
+fn reset_share_group(cluster: &Endpoint<'_>) -> Result<(), String> {
+    let line = format!("share-groups --reset-offsets --to-latest --execute --topic {TOPIC} --group packers");
+    eventually(&line, || cluster.run(&line)?.has(TOPIC))
 }
 
 fn take_jobs(cluster: &Endpoint<'_>, count: usize) -> Result<(), String> {

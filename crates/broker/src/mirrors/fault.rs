@@ -67,10 +67,13 @@ impl Fault {
         let mirror = image.mirrors.owner_of(key).unwrap_or_default();
         let topic = image.topics.get(&key.topic_id).map_or("", |topic| &topic.name);
         // A topic's deletion takes its quarantine along.
-        let delete = if image.mirrors.cuts.contains_key(&key) {
-            "replay its quarantine and then delete it here"
-        } else {
-            "delete it here"
+        let delete = match (image.mirrors.cuts.contains_key(&key), self.is_contradiction()) {
+            (true, true) => {
+                "replay its quarantine, save the records that only its log has with `zwirn consume`, and then delete it here"
+            }
+            (true, false) => "replay its quarantine and then delete it here",
+            (false, true) => "save the records that only it has with `zwirn consume`, and then delete it here",
+            (false, false) => "delete it here",
         };
         let recover = format!("`zwirn mirror recover {mirror}`");
         let keep_or_delete = format!(

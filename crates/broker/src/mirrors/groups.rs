@@ -96,6 +96,13 @@ fn has_offset(offsets: &Offsets, topic: &str, partition: i32, wanted: &GroupOffs
     found.is_some_and(|found| (found.offset, &found.metadata) == (wanted.offset, &wanted.metadata))
 }
 
+/// Whether a share partition may have completed records beyond its start offset. The source's group may still need those.
+fn may_have_progress(local: &Offsets, topic: &str, partition: i32, report: &MirrorReport) -> bool {
+    let found = local.get(topic).and_then(|partitions| partitions.get(&partition));
+    let copy = report.topics.get(topic).and_then(|topic| topic.partitions.get(&partition));
+    found.zip(copy).is_some_and(|(found, copy)| found.offset + found.lag.max(0) < copy.high_watermark.0)
+}
+
 fn retain(offsets: &mut Offsets, mut keeps: impl FnMut(&str, i32, &mut GroupOffset) -> bool) {
     offsets.retain(|topic, partitions| {
         partitions.retain(|partition, offset| keeps(topic, *partition, offset));
@@ -204,8 +211,8 @@ impl GroupSync {
                 group.read_result(ours).map_err(|why| format!("this cluster does not return those of a group ({why})"))
             };
             let Some(local) = (!source.is_empty()).then(local).and_then(|result| self.note(result)) else { continue };
-            let renews = self.renews && !group.is_share;
-            retain(&mut source, |topic, partition, offset| renews || !has_offset(&local, topic, partition, offset));
+            let keeps_all = self.renews || group.is_share;
+            retain(&mut source, |topic, partition, offset| keeps_all || !has_offset(&local, topic, partition, offset));
             differences.extend((!source.is_empty()).then_some(Difference { group, source, local }));
         }
         if !differences.is_empty() {
@@ -217,8 +224,9 @@ impl GroupSync {
     fn write(&mut self, differences: Vec<Difference>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
         let (report, mut groups) = (cx.merge_reports(responses), Vec::new());
         for Difference { group, mut source, local } in differences {
-            let renews = self.renews && !group.is_share;
             retain(&mut source, |topic, partition, offset| {
+                let renews =
+                    if group.is_share { may_have_progress(&local, topic, partition, &report) } else { self.renews };
                 let is_bounded =
                     copied_topic(topic, cx).and_then(|id| self.note(bound(offset, (topic, id), partition, &report)));
                 is_bounded == Some(true) && (renews || !has_offset(&local, topic, partition, offset))

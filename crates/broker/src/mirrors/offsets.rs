@@ -18,6 +18,8 @@ pub(super) struct GroupOffset {
     pub offset: i64,
     pub leader_epoch: i32,
     pub metadata: String,
+    /// The records from the offset on that a share group has not completed, or −1.
+    pub lag: i64,
 }
 
 /// The keys are topic names and partition numbers.
@@ -53,7 +55,8 @@ impl Group {
             for group in slot.decode::<DescribeShareGroupOffsetsResponse<'_>>()?.groups {
                 check_group(group.error_code)?;
                 for (topic, p) in group.topics.iter().flat_map(|t| t.partitions.iter().map(move |p| (t, p))) {
-                    let offset = GroupOffset { offset: p.start_offset, leader_epoch: -1, metadata: String::new() };
+                    let offset =
+                        GroupOffset { offset: p.start_offset, leader_epoch: -1, metadata: String::new(), lag: p.lag };
                     add(&topic.topic_name, p.partition_index, p.error_code, offset)?;
                 }
             }
@@ -62,8 +65,12 @@ impl Group {
             check_group(response.error_code)?;
             for (topic, p) in response.topics.iter().flat_map(|t| t.partitions.iter().map(move |p| (t, p))) {
                 let metadata = p.metadata.as_deref().unwrap_or_default().to_owned();
-                let offset =
-                    GroupOffset { offset: p.committed_offset, leader_epoch: p.committed_leader_epoch, metadata };
+                let offset = GroupOffset {
+                    offset: p.committed_offset,
+                    leader_epoch: p.committed_leader_epoch,
+                    metadata,
+                    lag: -1,
+                };
                 add(&topic.name, p.partition_index, p.error_code, offset)?;
             }
         }

@@ -208,13 +208,16 @@ fn warn_of_uncopied(
 fn warn_of_starts(old: &MirrorReport, new: &MirrorReport, terminal: &mut Terminal<'_>) {
     let lacking = listed(old.partitions().filter_map(|(name, number, copy)| {
         let original = new.topics.get(name)?.partitions.get(&number).filter(|p| p.state == PartitionState::Stopped)?;
-        (copy.log_start > original.log_start).then(|| format!("{name}-{number} below offset {}", copy.log_start))
+        // The truncation of an aborted transaction can lower the log start.
+        let deleted_end = old.topics[name].cuts.get(&number).map(|cut| cut.deleted_end.min(cut.offset));
+        let start = copy.log_start.max(deleted_end.unwrap_or_default());
+        (start > original.log_start).then(|| format!("{name}-{number} below offset {start}"))
     }));
     if !lacking.is_empty() {
         warn(
             terminal,
             format_args!(
-                "only the other cluster has these records: {lacking}. Delete them there, or replay the quarantine and delete the copy to copy it again"
+                "the other cluster still has records that this one had deleted: {lacking}. Delete them there, or replay the quarantine and delete the copy to copy it again"
             ),
         );
     }

@@ -173,19 +173,25 @@ pub fn recover(
         GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, true, terminal);
     }
     cluster.query(Query { recovers, refreshes: true, ..Query::default() })?;
-    let after = poll(timeout, || {
+    let (after, recovered) = poll(timeout, || {
         let now = scope.narrow(cluster.mirror()?);
-        for (name, number, _) in &failed {
+        let mut recovered = failed.len();
+        for (name, number, earlier) in &failed {
             let partition = now.topics.get(*name).and_then(|topic| topic.partitions.get(number));
-            if let Some(p) = partition.filter(|p| p.state != PartitionState::Mirroring) {
+            // Another fault needs another consent.
+            if partition.is_some_and(|p| {
+                p.state == PartitionState::Failed && p.diverges_at.is_some() != earlier.diverges_at.is_some()
+            }) {
+                recovered -= 1;
+            } else if let Some(p) = partition.filter(|p| p.state != PartitionState::Mirroring) {
                 let why = p.problem.as_deref().unwrap_or(p.state.name());
                 return Err(format!("{name}-{number} has not recovered in time: {why}"));
             }
         }
-        Ok(now)
+        Ok((now, recovered))
     })?;
-    match failed.len() {
-        0 => terminal.row("No partition waits for a recovery."),
+    match recovered {
+        0 if failed.is_empty() => terminal.row("No partition waits for a recovery."),
         count => terminal.row(format_args!(
             "Recovered {}. `zwirn quarantine list` shows any records that left the logs.",
             counted(count, "partition")
