@@ -26,4 +26,4 @@ pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, Pl
 pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, TimestampQuery};
 pub use session::{FetchSession, MISSING_MAX, SessionEntry};
 pub use session_cache::{SessionCache, SessionId, SessionOwner, SessionSize};
-pub use source::{Access, Halt, LagClock, SourceFetch};
+pub use source::{Access, Halt, LagClock, SourceFetch, is_same_batch};

@@ -54,6 +54,8 @@ pub enum Halt {
     Diverged(Offset),
     /// The source has other records in the place of the last local batch.
     OtherRecords,
+    /// The source has a gap in that place.
+    LastBatchCleaned,
     /// The source's cleaner has removed records that the copy has never seen, and they may have been tombstones or markers.
     MissedTombstones,
     /// The cleaner has removed such records, and [`SourceFetch::delete_retention_ms`] is unknown.
@@ -124,8 +126,6 @@ pub struct SourceFetch {
     pub leader_epoch: LeaderEpoch,
     /// The last local batch, until the source has confirmed it.
     pub unconfirmed: Option<BatchHeader>,
-    /// The source has contradicted this log before, so a gap in the place of that batch does not count as a confirmation.
-    pub is_suspect: bool,
     /// The operator has accepted [`Halt::MissedTombstones`]. That lasts until this fetch has caught up or stalls.
     pub may_miss_tombstones: bool,
     /// The source's own `delete.retention.ms`. The copy's may be outdated or local.
@@ -137,10 +137,15 @@ pub struct SourceFetch {
 }
 
 /// Whether two headers belong to the same batch, although a cleaner may have rewritten either.
-fn is_same_batch(ours: &BatchHeader, theirs: &BatchHeader) -> bool {
+pub fn is_same_batch(ours: &BatchHeader, theirs: &BatchHeader) -> bool {
     let origin = |h: &BatchHeader| (h.base_offset, h.last_offset_delta, h.producer_id, h.base_sequence);
     let is_rewritten = |h: &BatchHeader| is_thinned(h) || h.delete_horizon_ms().is_some();
-    origin(ours) == origin(theirs) && (ours.crc == theirs.crc || is_rewritten(ours) || is_rewritten(theirs))
+    // A cleaner never raises the highest timestamp of a complete batch.
+    let is_later = |a: &BatchHeader, b: &BatchHeader| !is_thinned(b) && (0..a.max_timestamp).contains(&b.max_timestamp);
+    origin(ours) == origin(theirs)
+        && !is_later(ours, theirs)
+        && !is_later(theirs, ours)
+        && (ours.crc == theirs.crc || is_rewritten(ours) || is_rewritten(theirs))
 }
 
 fn has_cleaned_offsets(records: &[u8], mut expected: Offset) -> bool {
@@ -217,10 +222,9 @@ impl Partition {
         if let Some(ours) = &source.unconfirmed {
             let Some(first) = Batches::new(records).next().filter(|_| asked < end) else { return Ok(&[]) };
             let theirs = first.map_err(|error| Halt::BadBatch(error.to_string()))?.header;
-            if theirs.base_offset >= end && !source.is_suspect {
-                // A cleaner has removed the batch, so only the leader epochs vouch for it. The next fetch compares them at the log end.
-                rest = &[];
-            } else if theirs.base_offset < end && theirs.partition_leader_epoch > ours.partition_leader_epoch {
+            if theirs.base_offset >= end {
+                return Err(Halt::LastBatchCleaned);
+            } else if theirs.partition_leader_epoch > ours.partition_leader_epoch {
                 return Err(Halt::Diverged(ours.base_offset.min(theirs.base_offset)));
             } else if is_same_batch(ours, &theirs) {
                 rest = &records[theirs.size()..];

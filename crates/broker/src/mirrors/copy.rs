@@ -4,21 +4,22 @@
 //! to a fetcher. Every halt of the fetch leads back to the start, so a fault that has gone away ends by itself. Records leave the log
 //! only in a failback, or if the operator has seen the fault and asks for it.
 
-use metadata::mirror::{Cut, EPOCH_LEAD, TopicState};
+use metadata::mirror::{Cut, EPOCH_LEAD, StoredLag, TopicState};
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use protocol::messages::{DescribeConfigsResponse, ListOffsetsRequest, ListOffsetsResponse};
+use protocol::messages::{DescribeConfigsResponse, FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::records::BatchHeader;
 use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
-use replication::{Halt, LagClock, Limits, Partition, SourceFetch};
+use replication::{Halt, LagClock, Limits, Partition, SourceFetch, is_same_batch};
 use storage::placeholder::is_placeholder;
 use storage::quarantine::Reason;
 use storage::{LeaderStart, Log, ReadAnswer, RecordQuery, Truncation};
 
 use super::fault::Fault;
 use super::requests::{Context, ResponseSlot, Target};
+use super::search::BatchSearch;
 use super::source::{Source, SourceMetadata};
 use super::topics::settings_request;
 use crate::limits::{MemoryBudget, fetchers_per_leader, fetchers_per_source_broker};
@@ -44,7 +45,11 @@ enum Phase {
     Reading(Offset),
     /// The fetch has begun at this log end.
     Fetching(Offset),
-    /// The source has refused the offset, and is asked for its log start.
+    /// The source's cleaner has removed the last batch, so the source is asked for an earlier one.
+    Searching(BatchSearch, Option<ResponseSlot>),
+    /// A worker reads the local batch in the place of this one of the source. The offset is the log end.
+    Comparing(Offset, BatchHeader),
+    /// The source is asked for its log start.
     Locating(Option<ResponseSlot>),
     /// The source is asked for how long it keeps tombstones.
     Describing(Option<ResponseSlot>),
@@ -66,6 +71,7 @@ pub(super) struct PartitionCopy {
     attempts: u32,
     /// A log end, and the batch that the source has to confirm there.
     last_batch: Option<(Offset, Option<BatchHeader>)>,
+    /// The source has contradicted this log, so only the last batch itself can confirm it.
     is_suspect: bool,
     may_miss_tombstones: bool,
     /// The result of [`Phase::Describing`], which holds only for the next fetch.
@@ -84,14 +90,18 @@ fn has_cleaned_for(log: &Log, offset: Offset) -> bool {
         && log.cleaned_upto().is_some_and(|upto| has_markers || upto <= log.log_start_offset() || upto > offset)
 }
 
+fn is_blank(log: &Log) -> bool {
+    log.size_bytes() == 0 && log.latest_epoch().is_none()
+}
+
 impl PartitionCopy {
     pub fn new(partition: &Partition, world: &World<'_>) -> Self {
         let (log, now) = (partition.log(), world.now);
         // An old source has missed everything since the failover, whatever it has appended itself.
         let cut =
             world.image.mirrors.cuts.get(&partition.key).filter(|cut| log.latest_epoch() < Some(cut.promotion_epoch));
-        let stored_ms = world.image.mirrors.behind_since_ms.get(&partition.key).copied();
-        let complete_ms = stored_ms.or(cut.map(|cut| cut.time_ms)).or(log.modified_ms());
+        let stored = world.image.mirrors.lags.get(&partition.key);
+        let complete_ms = stored.map(|lag| lag.since_ms).or(cut.map(|cut| cut.time_ms)).or(log.modified_ms());
         let idle_ms = complete_ms.map_or(0, |ms| now.wall_ms.saturating_sub(ms).max(0));
         PartitionCopy {
             key: partition.key,
@@ -99,7 +109,7 @@ impl PartitionCopy {
             fault: None,
             attempts: 0,
             last_batch: None,
-            is_suspect: false,
+            is_suspect: stored.is_some_and(|lag| lag.is_suspect),
             may_miss_tombstones: false,
             delete_retention_ms: None,
             consent: None,
@@ -118,15 +128,16 @@ impl PartitionCopy {
     }
 
     /// A successor has to know for how long a copy has been behind, or it could overlook missed tombstones. Returns the
-    /// wall-clock time that the controller should store instead of its present one.
-    pub fn lag_to_store(&self, log: &Log, world: &World<'_>) -> Option<Option<i64>> {
+    /// entry that the controller should store instead of its present one.
+    pub fn lag_to_store(&self, log: &Log, world: &World<'_>) -> Option<Option<StoredLag>> {
         let (lag_ms, limit_ms) = (self.lag.lag_ms(log.end_offset(), world.now), log.config().delete_retention_ms / 4);
         let is_behind = lag_ms > limit_ms.max(STORED_LAG_MS_MIN);
-        let wanted = (is_behind || self.fault().is_some_and(Fault::is_missed_cleaning))
-            .then(|| world.now.wall_ms.saturating_sub(lag_ms));
-        let is_current = match (wanted, world.image.mirrors.behind_since_ms.get(&self.key)) {
-            (Some(wanted_ms), Some(stored_ms)) => {
-                wanted_ms.saturating_sub(*stored_ms) < limit_ms.max(STORED_LAG_STEP_MS)
+        let wanted = (is_behind || self.is_suspect || self.fault().is_some_and(Fault::is_missed_cleaning))
+            .then(|| StoredLag { since_ms: world.now.wall_ms.saturating_sub(lag_ms), is_suspect: self.is_suspect });
+        let is_current = match (wanted, world.image.mirrors.lags.get(&self.key)) {
+            (Some(wanted), Some(stored)) => {
+                wanted.is_suspect == stored.is_suspect
+                    && wanted.since_ms.saturating_sub(stored.since_ms) < limit_ms.max(STORED_LAG_STEP_MS)
             }
             (wanted, stored) => wanted.is_none() && stored.is_none(),
         };
@@ -180,13 +191,15 @@ impl PartitionCopy {
                 Some(metadata) => self.connect(metadata, replicas, cx),
                 None => Ok(Step::WaitMs(IDLE_MS)),
             },
-            Phase::Reading(_) => Ok(Step::WaitMs(IDLE_MS)),
+            Phase::Reading(_) | Phase::Comparing(..) => Ok(Step::WaitMs(IDLE_MS)),
+            Phase::Searching(search, None) => self.search(search.clone(), source, replicas, cx),
+            Phase::Searching(search, Some(slot)) if slot.is_filled() => self.on_searched(search.clone(), &slot.clone()),
             &Phase::Fetching(start) => Ok(self.watch(start, source, replicas, cx)),
             Phase::Locating(None) => self.ask_log_start(source, cx),
             Phase::Locating(Some(slot)) if slot.is_filled() => self.on_log_start(&slot.clone(), replicas, cx.world),
             Phase::Describing(None) => Ok(self.ask_settings(source, cx)),
             Phase::Describing(Some(slot)) if slot.is_filled() => self.on_settings(&slot.clone()),
-            Phase::Locating(_) | Phase::Describing(_) => Ok(Step::WaitMs(POLL_MS)),
+            Phase::Locating(_) | Phase::Describing(_) | Phase::Searching(..) => Ok(Step::WaitMs(POLL_MS)),
             Phase::Truncating(truncation) => Ok(self.truncate(truncation.clone(), replicas, cx.world)),
         };
         result.unwrap_or_else(|fault| {
@@ -229,11 +242,11 @@ impl PartitionCopy {
             return Ok(Step::WaitMs(POLL_MS));
         }
         let known = self.last_batch.filter(|(at, _)| *at == end);
-        let query = RecordQuery { offset: end - 1, upto: end, bytes_max: 1, with_aborted: false, with_bytes: false };
-        if known.is_none()
-            && let Some(read) = partition.log().cold_read(query)
-        {
-            replicas.read_for(vec![(self.key, read.with_headers(false))], Reader::Mirror(self.key), cx.world.now);
+        if known.is_none() && is_blank(partition.log()) && self.pending_cut(partition.log(), cx.world).is_some() {
+            // No epoch shows whether this end is the old source's own, or the new source's log start.
+            self.phase = Phase::Locating(None);
+            return Ok(Step::WaitMs(1));
+        } else if known.is_none() && self.read_batch(end - 1, replicas, cx.world.now) {
             self.phase = Phase::Reading(end);
             return Ok(Step::WaitMs(IDLE_MS));
         }
@@ -241,7 +254,6 @@ impl PartitionCopy {
             broker: NodeId::NONE,
             leader_epoch,
             unconfirmed: known.and_then(|(_, header)| header),
-            is_suspect: self.is_suspect,
             may_miss_tombstones: std::mem::take(&mut self.may_miss_tombstones),
             delete_retention_ms: self.delete_retention_ms.take(),
             follows_log_start: cx.settings.copied_settings.follows_log_start(),
@@ -253,16 +265,68 @@ impl PartitionCopy {
         Ok(Step::WaitMs(IDLE_MS))
     }
 
-    pub fn on_read(&mut self, result: Option<Result<ReadAnswer, ErrorCode>>, now: Now) {
-        let Phase::Reading(end) = self.phase else { return };
-        match result {
-            Some(Ok(ReadAnswer::Records(records))) if records.offset == end - 1 => {
-                let header = records.headers.first().map(|(header, _)| *header);
-                self.last_batch = Some((end, header.filter(|header| !is_placeholder(header))));
-                self.phase = Phase::Routing(i64::MIN);
+    /// Has a worker read the first batch at or after this offset. Returns false if the log has none.
+    fn read_batch(&self, offset: Offset, replicas: &mut Replicas, now: Now) -> bool {
+        let log = replicas.get_mut(self.key).expect("the caller has checked it").log();
+        let query =
+            RecordQuery { offset, upto: log.end_offset(), bytes_max: 1, with_aborted: false, with_bytes: false };
+        let Some(read) = log.cold_read(query) else { return false };
+        replicas.read_for(vec![(self.key, read.with_headers(false))], Reader::Mirror(self.key), now);
+        true
+    }
+
+    pub fn on_read(&mut self, result: Option<Result<ReadAnswer, ErrorCode>>, replicas: &Replicas, world: &World<'_>) {
+        let (end, offset, theirs) = match self.phase {
+            Phase::Reading(end) => (end, end - 1, None),
+            Phase::Comparing(end, theirs) => (end, theirs.last_offset(), Some(theirs)),
+            _ => return,
+        };
+        let ours = match result {
+            Some(Ok(ReadAnswer::Records(records))) if records.offset == offset => {
+                records.headers.first().map(|(header, _)| *header).filter(|header| !is_placeholder(header))
             }
-            _ => self.retry(Fault::Transient("the copy's last batch cannot be read"), now),
+            _ => return self.retry(Fault::Transient("the copy's last batches cannot be read"), world.now),
+        };
+        // The copy's own cleaner may have removed the source's batch, or have converted its old format.
+        let differs = |(ours, theirs): (BatchHeader, BatchHeader)| {
+            ours.base_offset <= offset && ours.is_old() == theirs.is_old() && !is_same_batch(&ours, &theirs)
+        };
+        if ours.zip(theirs).is_some_and(differs) {
+            return self.on_fault(Fault::OtherRecords, replicas, world);
         }
+        (self.phase, self.last_batch) = (Phase::Routing(i64::MIN), Some((end, ours.filter(|_| theirs.is_none()))));
+    }
+
+    /// Without a batch that both logs have, only the leader epochs are compared.
+    fn search(
+        &mut self,
+        search: BatchSearch,
+        source: &mut Source,
+        replicas: &mut Replicas,
+        cx: &mut Context<'_>,
+    ) -> Result<Step, Fault> {
+        if !search.is_done() {
+            let (route, epoch) = self.route(source.metadata_since(i64::MIN).ok_or(UNREACHABLE)?, cx)?;
+            let request = search.request(&cx.world.image.topics[&self.key.topic_id].name, self.key.partition, epoch);
+            self.phase = Phase::Searching(search, Some(cx.ask(Target::Source(route.peer), request)));
+        } else if let Some(theirs) = search.found.filter(|theirs| !is_placeholder(theirs))
+            && self.read_batch(theirs.last_offset(), replicas, cx.world.now)
+        {
+            self.phase = Phase::Comparing(search.end, theirs);
+        } else {
+            (self.phase, self.last_batch) = (Phase::Routing(i64::MIN), Some((search.end, None)));
+        }
+        Ok(Step::WaitMs(POLL_MS))
+    }
+
+    fn on_searched(&mut self, mut search: BatchSearch, slot: &ResponseSlot) -> Result<Step, Fault> {
+        let response: FetchResponse<'_> = slot.decode().map_err(|_| UNREACHABLE)?;
+        // A throttled response is empty.
+        search
+            .on_response(&response)
+            .or_else(|fault| if response.throttle_time_ms > 0 { Ok(()) } else { Err(fault) })?;
+        self.phase = Phase::Searching(search, None);
+        Ok(Step::WaitMs(i64::from(response.throttle_time_ms).clamp(1, FAULT_RETRY_MS)))
     }
 
     /// A frozen leader of the source sends no error, so the metadata decide too.
@@ -312,7 +376,14 @@ impl PartitionCopy {
                 Fault::DivergedAndCleaned(offset)
             }
             Halt::Diverged(offset) => Fault::Diverged(offset),
-            Halt::OtherRecords => Fault::OtherRecords,
+            Halt::LastBatchCleaned
+                if !self.is_suspect
+                    && let Some(partition) = replicas.get(self.key) =>
+            {
+                let offsets = partition.log().log_start_offset()..partition.log().end_offset();
+                return self.phase = Phase::Searching(BatchSearch::new(offsets), None);
+            }
+            Halt::OtherRecords | Halt::LastBatchCleaned => Fault::OtherRecords,
             Halt::MissedTombstones
                 if replicas.get(self.key).is_some_and(|p| p.log().producers().open_transactions().next().is_some()) =>
             {
@@ -361,11 +432,15 @@ impl PartitionCopy {
         let partition = replicas.get(self.key).expect("the caller has checked it");
         let (start, end) = (Offset(answer.offset), partition.log().end_offset());
         let has_reread = self.last_batch.is_some_and(|(at, header)| at == end && header.is_some());
+        let may_continue = match self.pending_cut(partition.log(), world) {
+            Some(_) => is_blank(partition.log()),
+            None => has_reread && !self.is_suspect,
+        };
         if answer.error_code != 0 {
             Err(Fault::of_code(ErrorCode::from_i16(answer.error_code)))
         } else if (end + 1..Offset(i64::MAX / 2)).contains(&start) {
             Err(Fault::Overtaken(start))
-        } else if start == end && has_reread && !self.is_suspect && self.pending_cut(partition.log(), world).is_none() {
+        } else if start == end && may_continue {
             // The source has deleted the last batch, so only the leader epochs can be compared.
             (self.phase, self.last_batch) = (Phase::Routing(i64::MIN), Some((end, None)));
             Ok(Step::WaitMs(1))
@@ -374,10 +449,10 @@ impl PartitionCopy {
         }
     }
 
-    /// Returns the source's cut if this is a failback, and the log still has records of its own beyond it.
+    /// Returns the source's cut if this is a failback, and the log may still end with offsets of its own beyond it.
     fn pending_cut<'a>(&self, log: &Log, world: &World<'a>) -> Option<&'a Cut> {
         let cut = world.image.mirrors.cuts.get(&self.key).filter(|cut| cut.is_complete)?;
-        let is_own = log.latest_epoch().is_some_and(|epoch| epoch < cut.promotion_epoch);
+        let is_own = is_blank(log) || log.latest_epoch().is_some_and(|epoch| epoch < cut.promotion_epoch);
         (is_own && log.end_offset() > cut.offset).then_some(cut)
     }
 
@@ -410,20 +485,19 @@ impl PartitionCopy {
     }
 
     fn remedy(&self, fault: &Fault, is_agreed: bool, log: &Log, world: &World<'_>) -> Option<Truncation> {
-        let is_blank = log.size_bytes() == 0 && log.latest_epoch().is_none();
         // Kafka Streams deletes what it has processed, which may be before the mirror has fetched it.
         let is_purged =
             world.image.topics[&self.key.topic_id].name.ends_with("-repartition") && log.config().retention_ms < 0;
         match (fault, self.pending_cut(log, world)) {
             // The quarantine gets whole transactions, so that a replay can deliver those that the failover has aborted.
-            (_, Some(cut)) if fault.is_contradiction() || matches!(fault, Fault::Overtaken(_)) => {
+            (_, Some(cut)) if fault.is_contradiction() || matches!(fault, Fault::Overtaken(_)) && !is_blank(log) => {
                 Some(Truncation::To(cut.stable_offset(), Reason::LostByLeader))
             }
             // At the log end, only an epoch without records is dropped.
             (&Fault::Diverged(offset), _) if is_agreed || offset >= log.end_offset() => {
                 Some(Truncation::To(offset, Reason::LostByLeader))
             }
-            (&Fault::Overtaken(start), _) if is_blank || is_purged => {
+            (&Fault::Overtaken(start), _) if is_blank(log) || is_purged => {
                 Some(Truncation::StartOver(LeaderStart::requested(start)))
             }
             (&Fault::Overtaken(start), _) if is_agreed => Some(Truncation::StartOver(LeaderStart::unrequested(start))),

@@ -4,7 +4,7 @@
 //! | File | Runs on | Job |
 //! |---|---|---|
 //! | `source.rs` | Every broker | Finds the source's brokers and leaders |
-//! | `copy.rs` | A partition's leader | Starts the fetch, and handles its halts |
+//! | `copy.rs`, `search.rs` | A partition's leader | Starts the fetch, and handles its halts |
 //! | `promotion.rs` | A partition's leader | Makes the partition writable |
 //! | `topics.rs`, `acls.rs` | The active broker with the lowest id | Copy topics, settings and ACLs |
 //! | `groups.rs` | A group's coordinator | Copies its offsets |
@@ -19,6 +19,7 @@ mod promotion;
 mod report;
 mod requests;
 mod rounds;
+mod search;
 mod source;
 mod topics;
 
@@ -136,9 +137,15 @@ impl Mirrors {
         }
     }
 
-    pub fn on_last_batch_read(&mut self, key: PartitionKey, mut results: ReadResults, world: &World<'_>) {
+    pub fn on_batch_read(
+        &mut self,
+        key: PartitionKey,
+        mut results: ReadResults,
+        replicas: &Replicas,
+        world: &World<'_>,
+    ) {
         if let Some(copy) = self.partitions_of(key, world).and_then(|partitions| partitions.wake_copy(key, world.now)) {
-            copy.on_read(results.remove(&key), world.now);
+            copy.on_read(results.remove(&key), replicas, world);
         }
     }
 

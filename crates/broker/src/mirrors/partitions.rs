@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::mirror::{Action, CutReport};
+use metadata::mirror::{Action, CutReport, StoredLag};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
@@ -35,7 +35,7 @@ pub(super) struct LedPartitions {
     due_ms: BTreeMap<PartitionKey, i64>,
     epochs: BTreeMap<PartitionKey, LeaderEpoch>,
     cuts: BTreeMap<PartitionKey, CutReport>,
-    lags: BTreeMap<PartitionKey, Option<i64>>,
+    lags: BTreeMap<PartitionKey, Option<StoredLag>>,
     command: Option<ResponseSlot>,
 }
 
@@ -152,7 +152,7 @@ impl LedPartitions {
             }),
         };
         if let (Task::Copy(copy), Some(partition)) = (&task, replicas.get(key)) {
-            self.lags.extend(copy.lag_to_store(partition.log(), cx.world).map(|since_ms| (key, since_ms)));
+            self.lags.extend(copy.lag_to_store(partition.log(), cx.world).map(|lag| (key, lag)));
         }
         self.tasks.insert(key, (epoch, task));
         Some(wait_ms)

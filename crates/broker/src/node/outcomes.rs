@@ -89,7 +89,7 @@ impl Node {
                 Reader::Offsets { cx, body } => self.resume_list_offsets(&cx, &body, results, now),
                 Reader::Shard(key) => self.coordinators.on_read(key, results),
                 Reader::SharePartition(id) => self.shares.on_read(id, results, &world!(self, now)),
-                Reader::Mirror(key) => self.mirrors.on_last_batch_read(key, results, &world!(self, now)),
+                Reader::Mirror(key) => self.mirrors.on_batch_read(key, results, &self.replicas, &world!(self, now)),
             },
             replicas::Outcome::SourceHalted(key, halt) => {
                 self.mirrors.on_halt(key, halt, &mut self.replicas, &world!(self, now))

@@ -184,7 +184,7 @@ impl MirrorChange<'_> {
                     .extend(self.epoch_record(key, promotion_epoch).into_iter().chain([cut_record(key, Some(&cut))]));
             }
             records.push(topic_record(id, Some(&MirrorTopic { state: TopicState::Stopped, ..copy })));
-            let behind = self.image().mirrors.behind_since_ms.range(PartitionKey::topic_range(id));
+            let behind = self.image().mirrors.lags.range(PartitionKey::topic_range(id));
             records.extend(behind.map(|(key, _)| behind_record(*key, None)));
             self.write(records);
         }
@@ -278,11 +278,11 @@ impl MirrorChange<'_> {
         Ok(records)
     }
 
-    fn record_lags(&mut self, lags: BTreeMap<PartitionKey, Option<i64>>) {
-        for (key, since_ms) in lags {
+    fn record_lags(&mut self, lags: BTreeMap<PartitionKey, Option<StoredLag>>) {
+        for (key, lag) in lags {
             let is_copy = self.copy(key.topic_id).and(self.image().partition(key.topic_id, key.partition)).is_some();
-            if is_copy && self.image().mirrors.behind_since_ms.get(&key) != since_ms.as_ref() {
-                self.write(vec![behind_record(key, since_ms)]);
+            if is_copy && self.image().mirrors.lags.get(&key) != lag.as_ref() {
+                self.write(vec![behind_record(key, lag)]);
             }
         }
     }

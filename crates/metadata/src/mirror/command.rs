@@ -9,7 +9,7 @@ use protocol::{LeaderEpoch, PartitionKey};
 use security::acl::Acl;
 
 use super::codec::{wire_enum, wire_struct};
-use super::{Cut, Wire};
+use super::{Cut, StoredLag, Wire};
 
 /// Every command can be repeated.
 #[derive(Clone, PartialEq, Eq)]
@@ -53,8 +53,8 @@ pub enum Action {
     /// It has the source's leader epochs.
     RaiseEpochs(BTreeMap<PartitionKey, LeaderEpoch>),
     RecordCuts(BTreeMap<PartitionKey, CutReport>),
-    /// It has the wall-clock time since which each copy has lacked records, or `None` once it has caught up.
-    RecordLags(BTreeMap<PartitionKey, Option<i64>>),
+    /// A copy that has caught up has `None`.
+    RecordLags(BTreeMap<PartitionKey, Option<StoredLag>>),
 }
 
 wire_enum!(Action {

@@ -11,7 +11,7 @@ pub use codec::Wire;
 pub use command::{Action, Command, CommandResult, CutReport, ReversedTopic, SourceTopic};
 pub use report::{MirrorReport, PartitionReport, PartitionState, Query, Report, SyncLayout, TopicReport};
 pub use settings::MirrorSettings;
-pub use state::{Cut, Fence, KEY_PREFIX, MirrorTopic, Mirrors, OpenTransaction, TopicState};
+pub use state::{Cut, Fence, KEY_PREFIX, MirrorTopic, Mirrors, OpenTransaction, StoredLag, TopicState};
 pub(crate) use state::{
     DELETED_OWNER, acl_record, behind_record, cut_record, fence_record, setting_record, topic_record,
 };

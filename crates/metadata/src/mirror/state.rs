@@ -8,7 +8,7 @@
 //! | `config.MIRROR.KEY` | The setting |
 //! | `topic.TOPIC_ID` | `MIRROR STATE SOURCE_TOPIC_ID` |
 //! | `cut.TOPIC_ID.PARTITION` | `OFFSET PROMOTION_EPOCH TIME SOURCE_END DELETED_END IS_COMPLETE COUNT`, then `PRODUCER_ID:FIRST_OFFSET` for each transaction, then `LOG_START` |
-//! | `behind.TOPIC_ID.PARTITION` | The wall-clock time since which a copy has lacked records |
+//! | `behind.TOPIC_ID.PARTITION` | `SINCE`, and `suspect` if the source has contradicted the copy |
 //! | `fence.TOPIC_ID` | `MIRROR DESTINATION_CLUSTER_ID` |
 //! | `acl.ACL_ID` | The mirror that has copied the ACL, or `@SOURCE_CLUSTER_ID` once that mirror is deleted |
 
@@ -24,6 +24,7 @@ use crate::image::{ConfigResource, MetadataDelta, Topic};
 
 pub const KEY_PREFIX: &str = "zwirn.mirror.";
 pub(crate) const DELETED_OWNER: char = '@';
+const SUSPECT: &str = " suspect";
 
 type Record = MetadataRecord<'static>;
 
@@ -145,6 +146,23 @@ impl MirrorTopic {
     }
 }
 
+/// The facts that the next leader of a lagging copy cannot learn from the logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredLag {
+    /// The wall-clock time since which the copy has lacked records.
+    pub since_ms: i64,
+    /// The source has contradicted the copy. Its cleaner or its retention may remove the evidence.
+    pub is_suspect: bool,
+}
+
+wire_struct!(StoredLag { since_ms, is_suspect });
+
+impl StoredLag {
+    fn parse(text: &str) -> Option<StoredLag> {
+        Some(StoredLag { since_ms: text.trim_end_matches(SUSPECT).parse().ok()?, is_suspect: text.ends_with(SUSPECT) })
+    }
+}
+
 /// A switchover or a failback has stopped the writes to a topic of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
@@ -159,14 +177,14 @@ impl Fence {
     }
 }
 
-/// Invariant: `topics`, `cuts`, `behind_since_ms` and `fences` name only topics that exist.
+/// Invariant: `topics`, `cuts`, `lags` and `fences` name only topics that exist.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Mirrors {
     /// The values include the source's credentials.
     pub settings: BTreeMap<String, BTreeMap<String, String>>,
     pub topics: BTreeMap<Uuid, MirrorTopic>,
     pub cuts: BTreeMap<PartitionKey, Cut>,
-    pub behind_since_ms: BTreeMap<PartitionKey, i64>,
+    pub lags: BTreeMap<PartitionKey, StoredLag>,
     pub fences: BTreeMap<Uuid, Fence>,
     pub acls: BTreeMap<Uuid, String>,
 }
@@ -254,7 +272,7 @@ impl Mirrors {
             }
             ("behind", Some(topic)) => {
                 let key = PartitionKey::new(topic.id, detail.parse().ok()?);
-                set(&mut self.behind_since_ms, key, value.and_then(|ms| ms.parse().ok()));
+                set(&mut self.lags, key, value.and_then(StoredLag::parse));
             }
             // A snapshot of Apache Kafka still has the keys of deleted topics.
             ("topic" | "fence" | "cut" | "behind", None) => {}
@@ -266,7 +284,7 @@ impl Mirrors {
     pub(crate) fn remove_topic(&mut self, id: Uuid) {
         self.topics.remove(&id);
         self.fences.remove(&id);
-        self.behind_since_ms.extract_if(PartitionKey::topic_range(id), |_, _| true).for_each(drop);
+        self.lags.extract_if(PartitionKey::topic_range(id), |_, _| true).for_each(drop);
         self.cuts.extract_if(PartitionKey::topic_range(id), |_, _| true).for_each(drop);
     }
 
@@ -278,7 +296,7 @@ impl Mirrors {
         settings
             .chain(self.topics.iter().map(|(id, topic)| topic_record(*id, Some(topic))))
             .chain(self.cuts.iter().map(|(key, cut)| cut_record(*key, Some(cut))))
-            .chain(self.behind_since_ms.iter().map(|(key, ms)| behind_record(*key, Some(*ms))))
+            .chain(self.lags.iter().map(|(key, lag)| behind_record(*key, Some(*lag))))
             .chain(self.fences.iter().map(|(id, fence)| fence_record(*id, Some(fence))))
             .chain(self.acls.iter().map(|(id, mirror)| acl_record(*id, Some(mirror))))
     }
@@ -330,8 +348,9 @@ pub(crate) fn cut_record(key: PartitionKey, cut: Option<&Cut>) -> Record {
     record(format_args!("cut.{}.{}", key.topic_id, key.partition), cut.map(text))
 }
 
-pub(crate) fn behind_record(key: PartitionKey, since_ms: Option<i64>) -> Record {
-    record(format_args!("behind.{}.{}", key.topic_id, key.partition), since_ms.map(|ms| ms.to_string()))
+pub(crate) fn behind_record(key: PartitionKey, lag: Option<StoredLag>) -> Record {
+    let text = |lag: StoredLag| format!("{}{}", lag.since_ms, if lag.is_suspect { SUSPECT } else { "" });
+    record(format_args!("behind.{}.{}", key.topic_id, key.partition), lag.map(text))
 }
 
 pub(crate) fn fence_record(id: Uuid, fence: Option<&Fence>) -> Record {

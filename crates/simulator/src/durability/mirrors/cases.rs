@@ -8,6 +8,7 @@ use coordinator::OFFSETS_TOPIC;
 use metadata::mirror::{Action, PartitionState, Query};
 use protocol::api::ApiKey;
 use protocol::messages::*;
+use protocol::records::{BatchBuilder, BatchSpec};
 use testing::THIRD_PORT;
 
 use super::*;
@@ -23,6 +24,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("start within a batch", start_within_batch),
     ("restarted source", restarted_source),
     ("reused epoch", reused_epoch),
+    ("cleaned restore", cleaned_restore),
     ("compacted recovery", compacted_recovery),
     ("missed tombstones", missed_tombstones),
     ("own retention", own_retention),
@@ -147,6 +149,38 @@ fn reused_epoch() -> Verdict {
     (0..2).try_for_each(|_| write(sites, Source))?;
     sites.rig.run(10_000);
     sites.converge()
+}
+
+/// A restored source writes other records under the copy's epoch, and its cleaner removes the batch at the copy's end. A paused mirror
+/// finds an earlier batch that differs. A running one has seen the difference, and remembers it through a restart.
+fn cleaned_restore() -> Verdict {
+    let put = |sites: &mut Sites, keys: &[u8]| {
+        keys.iter().try_for_each(|key| {
+            let mut batch = BatchBuilder::new(BatchSpec::default());
+            batch.append(sites.rig.cluster.now.wall_ms, Some(&[*key]), Some(b""), &[]);
+            sites.rig.run(2_100);
+            sites.on(Source).produce(COMPACTED, batch.build()).map(drop).ok_or("a write fails")
+        })
+    };
+    for (is_paused, keys) in [(true, b"nxxxx"), (false, b"xxxxx")] {
+        let sites = &mut mirrored("", &[])?;
+        put(sites, b"ab")?;
+        sites.kill_all(Source);
+        let backups = Vec::from_iter(sites.ids(Source).map(|id| (id, sites.rig.disk(id).fork())));
+        restart(sites, Source)?;
+        put(sites, b"cdefg")?;
+        sites.eventually(Sites::failed_or_caught_up)?;
+        sites.command(Destination, if is_paused { Action::Pause(None) } else { Action::Resume(None) })?;
+        episodes::restore_disks(sites, backups);
+        restart(sites, Source)?;
+        put(sites, keys).and(put(sites, b"xxxx"))?;
+        restart(sites, Destination)?;
+        sites.command(Destination, Action::Resume(None))?;
+        sites.rig.run(5_000);
+        let copy = &sites.report(Destination).topics[COMPACTED].partitions[&0];
+        ensure!(copy.problem.as_ref().is_some_and(|why| why.contains("other records")), "the copy is {copy:?}");
+    }
+    Ok(())
 }
 
 /// The truncated leader needs a rebuild. It must not hand over to a follower that still has the lost records.

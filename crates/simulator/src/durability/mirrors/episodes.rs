@@ -1,6 +1,7 @@
 //! The events of which a seed consists.
 
 use metadata::mirror::{Action, PartitionState};
+use storage::mem::MemDisk;
 
 use super::*;
 
@@ -109,12 +110,16 @@ pub fn restore_after(sites: &mut Sites, lost_work: impl FnOnce(&mut Sites) -> Ve
     let backups = Vec::from_iter(sites.ids(Source).map(|id| (id, sites.rig.disk(id).fork())));
     lost_work(sites)?;
     lose_records(sites, |sites| {
-        sites.kill_all(Source);
-        for (id, disk) in backups {
-            sites.rig.cluster.members.get_mut(&id).expect("a member").disk = disk;
-        }
+        restore_disks(sites, backups);
         Ok(())
     })
+}
+
+pub fn restore_disks(sites: &mut Sites, backups: Vec<(i32, MemDisk)>) {
+    sites.kill_all(Source);
+    for (id, disk) in backups {
+        sites.rig.cluster.members.get_mut(&id).expect("a member").disk = disk;
+    }
 }
 
 fn recreated_topic(sites: &mut Sites) -> Verdict {
