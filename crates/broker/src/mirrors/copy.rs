@@ -69,6 +69,8 @@ pub(super) struct PartitionCopy {
     /// It stays until a fetch has succeeded, or has met another one.
     fault: Option<Fault>,
     attempts: u32,
+    /// The source's epochs that have needed the last two raises.
+    raises: [LeaderEpoch; 2],
     /// A log end, and the batch that the source has to confirm there.
     last_batch: Option<(Offset, Option<BatchHeader>)>,
     /// The source has contradicted this log, so only the last batch itself can confirm it.
@@ -108,6 +110,7 @@ impl PartitionCopy {
             phase: Phase::Routing(now.mono_ms + 1),
             fault: None,
             attempts: 0,
+            raises: [LeaderEpoch::NONE; 2],
             last_batch: None,
             is_suspect: stored.is_some_and(|lag| lag.is_suspect),
             may_miss_tombstones: false,
@@ -160,6 +163,16 @@ impl PartitionCopy {
     }
 
     pub fn disconnect(&mut self, replicas: &mut Replicas, now: Now) {
+        self.require_comparison();
+        self.detach(replicas, now);
+    }
+
+    /// Another source may answer the next fetch, and it may have the batch that this one has removed.
+    fn require_comparison(&mut self) {
+        self.last_batch.take_if(|(_, header)| header.is_none());
+    }
+
+    fn detach(&mut self, replicas: &mut Replicas, now: Now) {
         if matches!(self.phase, Phase::Fetching(_) | Phase::Routing(_)) {
             self.note_progress(replicas);
             replicas.detach_source(self.key);
@@ -236,14 +249,16 @@ impl PartitionCopy {
         let partition = replicas.get_mut(self.key).expect("the caller has checked it");
         let end = partition.log().end_offset();
         if leader_epoch.0.saturating_add(EPOCH_LEAD / 10) > partition.leader_epoch().0 {
-            return Ok(Step::RaiseEpoch(leader_epoch));
+            return self.raise_epoch(leader_epoch);
         } else if partition.agreed_end().is_none() || partition.log().written_end() < end {
             // A follower's records beyond the leader's end must be gone before other records get their offsets.
             return Ok(Step::WaitMs(POLL_MS));
         }
         let known = self.last_batch.filter(|(at, _)| *at == end);
-        if known.is_none() && is_blank(partition.log()) && self.pending_cut(partition.log(), cx.world).is_some() {
-            // No epoch shows whether this end is the old source's own, or the new source's log start.
+        // An empty log has no batch to compare. If its end is in doubt, the source's log has to start there.
+        let log = partition.log();
+        let is_doubted = self.is_suspect || is_blank(log) && self.pending_cut(log, cx.world).is_some();
+        if known.is_none() && log.log_start_offset() == end && is_doubted {
             self.phase = Phase::Locating(None);
             return Ok(Step::WaitMs(1));
         } else if known.is_none() && self.read_batch(end - 1, replicas, cx.world.now) {
@@ -263,6 +278,17 @@ impl PartitionCopy {
         replicas.attach_source(self.key, route, fetch);
         self.phase = Phase::Fetching(end);
         Ok(Step::WaitMs(IDLE_MS))
+    }
+
+    /// Two copies of each other would raise their epochs in turn without an end.
+    fn raise_epoch(&mut self, epoch: LeaderEpoch) -> Result<Step, Fault> {
+        let [first, second] = self.raises.map(|raise| i64::from(epoch.0) - i64::from(raise.0));
+        if [first, second] == [4, 2].map(|leads| leads * i64::from(EPOCH_LEAD)) {
+            return Err(Fault::Loop);
+        } else if second != 0 {
+            self.raises = [self.raises[1], epoch];
+        }
+        Ok(Step::RaiseEpoch(epoch))
     }
 
     /// Has a worker read the first batch at or after this offset. Returns false if the log has none.
@@ -365,7 +391,12 @@ impl PartitionCopy {
         let reuses_epoch = replicas.get(self.key).is_some_and(|partition| {
             partition.source().is_some_and(|source| Some(source.leader_epoch) <= partition.log().latest_epoch())
         });
-        self.disconnect(replicas, world.now);
+        self.detach(replicas, world.now);
+        // The source names no divergence within the last batch once it has removed that batch.
+        let halt = match (halt, &self.fault) {
+            (Halt::LastBatchCleaned, Some(Fault::Diverged(offset))) => Halt::Diverged(*offset),
+            (halt, _) => halt,
+        };
         let fault = match halt {
             Halt::Refused(ErrorCode::OffsetOutOfRange) => return self.phase = Phase::Locating(None),
             Halt::NeedsDeleteRetention => return self.phase = Phase::Describing(None),
@@ -432,9 +463,10 @@ impl PartitionCopy {
         let partition = replicas.get(self.key).expect("the caller has checked it");
         let (start, end) = (Offset(answer.offset), partition.log().end_offset());
         let has_reread = self.last_batch.is_some_and(|(at, header)| at == end && header.is_some());
+        let is_empty = partition.log().log_start_offset() == end;
         let may_continue = match self.pending_cut(partition.log(), world) {
             Some(_) => is_blank(partition.log()),
-            None => has_reread && !self.is_suspect,
+            None => is_empty && self.last_batch.is_none_or(|(at, _)| at != end) || has_reread && !self.is_suspect,
         };
         if answer.error_code != 0 {
             Err(Fault::of_code(ErrorCode::from_i16(answer.error_code)))
@@ -444,6 +476,8 @@ impl PartitionCopy {
             // The source has deleted the last batch, so only the leader epochs can be compared.
             (self.phase, self.last_batch) = (Phase::Routing(i64::MIN), Some((end, None)));
             Ok(Step::WaitMs(1))
+        } else if is_empty && (Offset::ZERO..end).contains(&start) {
+            Err(Fault::Diverged(start))
         } else {
             Err(Fault::Shorter)
         }
@@ -507,6 +541,7 @@ impl PartitionCopy {
 
     /// A passing fault does not hide a lasting one.
     fn retry(&mut self, fault: Fault, now: Now) {
+        self.require_comparison();
         let wait_ms = if fault.is_transient() { (25 << self.attempts.min(6)).min(IDLE_MS) } else { FAULT_RETRY_MS };
         (self.phase, self.attempts) = (Phase::Routing(now.mono_ms + wait_ms), self.attempts.saturating_add(1));
         if !fault.is_transient() || self.fault.as_ref().is_none_or(Fault::is_transient) {

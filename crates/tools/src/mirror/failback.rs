@@ -13,7 +13,7 @@ use super::groups::{GroupOffsets, Offsets, require_lowerable, require_stable};
 use super::output::{grouped, listed, warn};
 use super::reverse::{Reversal, await_mirroring, check_grants};
 use super::wait::Interrupt;
-use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_visible, settings};
+use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_visible, settings, settings_of};
 use crate::argparse::Parsed;
 use crate::client::Topic;
 use crate::client::groups::OFFSETS_TOPIC;
@@ -193,7 +193,7 @@ fn warn_of_uncopied(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
     let is_copied = |name| forward.topics.contains_key(name) || reversal.existing.topics.get(name).is_some_and(is_copy);
-    let selection = MirrorSettings::parse(&settings::stored(forward))?;
+    let selection = settings_of(forward)?;
     let left = Vec::from_iter(local.keys().filter(|name| selection.selects_topic(name) && !is_copied(*name)));
     if reversal.is_whole && !left.is_empty() {
         warn(

@@ -18,7 +18,7 @@ mod wait;
 use std::time::Duration;
 
 use metadata::mirror::settings::{Patterns, check_name};
-use metadata::mirror::{MirrorReport, PartitionState, TopicReport, TopicState};
+use metadata::mirror::{MirrorReport, MirrorSettings, PartitionState, TopicReport, TopicState};
 use protocol::wire::Uuid;
 
 pub(crate) use cluster::Cluster;
@@ -143,4 +143,8 @@ fn require_visible(mirror: &MirrorReport) -> Result<(), String> {
         0 => Ok(()),
         count => Err(format!("you lack Describe on {count} of the mirror's topics")),
     }
+}
+
+pub(crate) fn settings_of(mirror: &MirrorReport) -> Result<MirrorSettings, String> {
+    MirrorSettings::parse(&settings::stored(mirror))
 }

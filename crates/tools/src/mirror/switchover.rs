@@ -15,7 +15,9 @@ use super::groups::{GroupOffsets, Offsets, require_stable};
 use super::output::{grouped, listed, or_unknown, warn};
 use super::reverse::{Reversal, await_mirroring, check_grants};
 use super::wait::{Interrupt, poll};
-use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_state, require_visible, settings};
+use super::{
+    Cluster, Scope, is_copy, require_final, require_own_fences, require_state, require_visible, settings, settings_of,
+};
 use crate::argparse::Parsed;
 use crate::client::consumer::{EARLIEST, LATEST};
 use crate::moves::counted;
@@ -213,7 +215,7 @@ impl Switchover<'_> {
         for topic in mirror.topics.values().filter(|topic| !is_copy(topic)) {
             self.fenced.remove(&topic.source_id);
         }
-        let selection = MirrorSettings::parse(&settings::stored(&mirror))?;
+        let selection = settings_of(&mirror)?;
         let mut selected = originals.keys().filter(|name| self.scope.contains(name) && selection.selects_topic(name));
         if let Some(name) = selected.find(|name| !mirror.topics.contains_key(*name)) {
             return Err(format!("the source's topic {name} has no copy"));
@@ -243,7 +245,7 @@ impl Switchover<'_> {
                 std::thread::sleep(QUIET_TIME);
             }
             self.require_deletions(&mirror)?;
-            require_stable(&mut self.source, &mirror, Some(MirrorSettings::parse(&settings::stored(&mirror))?.groups))?;
+            require_stable(&mut self.source, &mirror, Some(settings_of(&mirror)?.groups))?;
             require_offsets(&self.destination.await_round(self.time_left().max(QUIET_TIME), interrupt)?, self.scope)?;
             let (mirror, later) = self.complete_copies()?;
             if later == ends { require_healthy(mirror) } else { Err("producers still write to the source".to_owned()) }
@@ -278,7 +280,7 @@ impl Switchover<'_> {
 
     /// Fails while a copy still serves records that the source has deleted.
     fn require_deletions(&mut self, mirror: &MirrorReport) -> Result<(), String> {
-        if !MirrorSettings::parse(&settings::stored(mirror))?.copied_settings.follows_log_start() {
+        if !settings_of(mirror)?.copied_settings.follows_log_start() {
             return Ok(());
         }
         let wanted = Vec::from_iter(mirror.partitions().map(|(name, number, _)| ((name.to_owned(), number), EARLIEST)));
@@ -370,7 +372,7 @@ impl Switchover<'_> {
 
 /// The reverse mirror would delete the source's records below a copy's log start.
 fn require_starts(source: &MirrorReport, mirror: &MirrorReport) -> Result<(), String> {
-    let follows = MirrorSettings::parse(&settings::stored(mirror))?.copied_settings.follows_log_start();
+    let follows = settings_of(mirror)?.copied_settings.follows_log_start();
     for (name, number, copy) in mirror.partitions().filter(|(.., p)| follows && p.state == PartitionState::Mirroring) {
         let original = source.topics.get(name).and_then(|topic| topic.partitions.get(&number));
         if let Some(original) = original.filter(|p| p.state == PartitionState::Fenced && p.log_start < copy.log_start) {

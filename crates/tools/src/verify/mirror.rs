@@ -13,7 +13,7 @@ use super::reader::{ReadFailure, ReplicaReader};
 use super::{KEYS_MAX, Layout, Target, survey};
 use crate::argparse::Parsed;
 use crate::client::consumer::TopicPartition;
-use crate::mirror::{Cluster, is_copy};
+use crate::mirror::{Cluster, is_copy, settings_of};
 use crate::moves::counted;
 use crate::progress::{Progress, size};
 use crate::terminal::Terminal;
@@ -43,6 +43,7 @@ pub fn run(parsed: &Parsed, rate: u64, terminal: &mut Terminal<'_>) -> Result<u8
     let names = Vec::from_iter(source.topics()?.into_keys().filter(|name| mirror.topics.contains_key(name)));
     let originals = if names.is_empty() { Vec::new() } else { survey(&mut source.client, &names, only)? };
     let originals = BTreeMap::from_iter(originals.iter().map(|target| (&target.key, target)));
+    let follows_start = settings_of(&mirror)?.copied_settings.follows_log_start();
     let reverse = source.report().unwrap_or_default();
     let mut readers = [&source, &local].map(|side| ReplicaReader::new(&side.client, rate.div_ceil(2)));
     let (mut progress, mut counts) = (Progress::new(), [0; 3]);
@@ -53,6 +54,8 @@ pub fn run(parsed: &Parsed, rate: u64, terminal: &mut Terminal<'_>) -> Result<u8
         let mut outcome = outcome.unwrap_or_else(|why| Outcome { doubts: vec![why], ..Default::default() });
         let original = originals.get(&copy.key).filter(|_| !reverse.topics.get(name).is_some_and(is_copy));
         outcome.doubts.extend(original.and_then(|original| describe_tail(original, &mirror.topics[name])));
+        let original = originals.get(&copy.key).filter(|_| follows_start && is_copy(&mirror.topics[name]));
+        outcome.doubts.extend(original.and_then(|original| describe_head(original, copy)));
         progress.clear();
         counts[usize::from(outcome.print(&copy.key, parsed.has("json"), terminal))] += 1;
     }
@@ -95,11 +98,18 @@ fn report_missing<'a>(pairs: impl Iterator<Item = (&'a Target, &'a Target)>, ter
         expired += copy.start.min(source.end).saturating_since(source.start).max(0) as usize;
         lag += source.end.saturating_since(copy.end).max(0) as usize;
     }
-    for (count, why) in [(expired, "that they have deleted already"), (lag, "that they have not fetched yet")] {
+    for (count, why) in [(expired, "below their log starts"), (lag, "that they have not fetched yet")] {
         if count > 0 {
             terminal.error(format_args!("The copies lack {} of the source {why}.", counted(count, "offset")));
         }
     }
+}
+
+/// Names the source's records below the start of a copy that has no retention of its own.
+fn describe_head(original: &Target, copy: &Target) -> Option<String> {
+    let (source, copy) = (&original.plan.as_ref().ok()?.1, &copy.plan.as_ref().ok()?.1);
+    let head = source.start..copy.start.min(source.end);
+    (!head.is_empty()).then(|| format!("the source has {}, below the copy's log start", span(&head)))
 }
 
 /// Names the records that the source of a stopped topic has beyond the cut.
@@ -189,7 +199,9 @@ fn describe(difference: &Difference) -> String {
     match difference.kind {
         DifferenceKind::Missing => format!("{side} lacks {offsets}"),
         DifferenceKind::Conflicting => format!("{side} has other committed records than {other} at {offsets}"),
-        DifferenceKind::MissingValues => format!("{side} lacks the last value of {keys} at {offsets}"),
+        DifferenceKind::MissingValues => {
+            format!("{side} lacks the last value of {keys} at {offsets}, or {other} has missed their tombstones")
+        }
         DifferenceKind::MissingTombstones => format!("{side} still has {keys} that {other} has deleted at {offsets}"),
     }
 }

@@ -25,6 +25,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("restarted source", restarted_source),
     ("reused epoch", reused_epoch),
     ("cleaned restore", cleaned_restore),
+    ("emptied restore", emptied_restore),
     ("compacted recovery", compacted_recovery),
     ("missed tombstones", missed_tombstones),
     ("own retention", own_retention),
@@ -179,6 +180,30 @@ fn cleaned_restore() -> Verdict {
         sites.rig.run(5_000);
         let copy = &sites.report(Destination).topics[COMPACTED].partitions[&0];
         ensure!(copy.problem.as_ref().is_some_and(|why| why.contains("other records")), "the copy is {copy:?}");
+    }
+    Ok(())
+}
+
+/// The source has deleted all records, so no batch confirms the copy. It is then restored, and grows past the copy's end again.
+fn emptied_restore() -> Verdict {
+    for local_settings in ["", "retention.ms"] {
+        let sites = &mut mirrored("", &[("topic.properties.exclude", local_settings)])?;
+        sites.kill_all(Source);
+        let backups = Vec::from_iter(sites.ids(Source).map(|id| (id, sites.rig.disk(id).fork())));
+        restart(sites, Source).and(write(sites, Source)).and(sites.converge())?;
+        let end = sites.leader_log(Source, FIRST)?.offsets.end;
+        sites.on(Source).delete_records(end);
+        restart(sites, Destination)?;
+        sites.rig.run(5_000);
+        episodes::restore_disks(sites, backups);
+        restart(sites, Source)?;
+        sites.rig.run(5_000);
+        sites.producers(Source, FIRST).restart();
+        (0..2).try_for_each(|_| write(sites, Source))?;
+        sites.rig.run(5_000);
+        let copy = &sites.report(Destination).topics[TOPIC].partitions[&0];
+        let is_expected = copy.state == PartitionState::Failed && copy.is_recoverable == local_settings.is_empty();
+        ensure!(is_expected, "the copy is {copy:?}");
     }
     Ok(())
 }
