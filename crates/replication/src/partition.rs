@@ -323,8 +323,9 @@ impl Partition {
         if !self.is_leader() {
             return Err(AppendRefused::Code(ErrorCode::NotLeaderOrFollower));
         }
+        let batch: Payload<'_> = batch.into();
         if self.access != Access::Writable {
-            self.access.check(origin).map_err(AppendRefused::Code)?;
+            self.check_access(&batch, origin).map_err(AppendRefused::Code)?;
         }
         if acks_all && self.is_under_min_isr() {
             return Err(AppendRefused::Code(ErrorCode::NotEnoughReplicas));

@@ -31,20 +31,6 @@ pub enum Access {
     Promoting,
 }
 
-impl Access {
-    #[cold]
-    pub(crate) fn check(self, origin: AppendOrigin) -> Result<(), ErrorCode> {
-        match (self, origin) {
-            (Access::Writable, _)
-            | (Access::Fenced, AppendOrigin::Marker { .. })
-            | (Access::Promoting, AppendOrigin::Internal) => Ok(()),
-            // With this error a coordinator ends its transaction without the partition.
-            (_, AppendOrigin::Marker { .. }) => Err(ErrorCode::UnsupportedForMessageFormat),
-            _ => Err(ErrorCode::PolicyViolation),
-        }
-    }
-}
-
 /// Why a fetch from the source has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halt {
@@ -156,6 +142,26 @@ fn has_cleaned_offsets(records: &[u8], mut expected: Offset) -> bool {
 impl Partition {
     pub fn access(&self) -> Access {
         self.access
+    }
+
+    #[cold]
+    pub(crate) fn check_access(&self, batch: &[u8], origin: AppendOrigin) -> Result<(), ErrorCode> {
+        match (self.access, origin) {
+            (Access::Writable, _) | (Access::Promoting, AppendOrigin::Internal) => Ok(()),
+            (Access::Fenced, AppendOrigin::Marker { .. }) if self.needs_marker(batch) => Ok(()),
+            // With this error a coordinator ends its transaction without the partition.
+            (_, AppendOrigin::Marker { .. }) => Err(ErrorCode::UnsupportedForMessageFormat),
+            _ => Err(ErrorCode::PolicyViolation),
+        }
+    }
+
+    /// A refused producer aborts and tries again, and its markers must not keep the log from ending. An earlier marker counts only once
+    /// it is committed.
+    fn needs_marker(&self, batch: &[u8]) -> bool {
+        let producer = BatchHeader::parse(batch).ok().map(|header| header.producer_id);
+        self.high_watermark < self.log.end_offset()
+            || self.log.has_stale_producers()
+            || self.log.producers().open_transactions().any(|(_, id, _)| Some(id) == producer)
     }
 
     /// Call this before [`Partition::apply`] with the same metadata.

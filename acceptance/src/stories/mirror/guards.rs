@@ -47,6 +47,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     check_failback(&b, &a)?;
     take_jobs(&b, 1)?;
     check_replacement(&a, &b)?;
+    check_deleted_topic(&a, &b)?;
     source.done();
     destination.done();
     Ok(())
@@ -82,6 +83,21 @@ fn check_replacement(source: &Endpoint<'_>, copy: &Endpoint<'_>) -> Result<(), S
     expect(!list.stdout.contains("User:new"), || list.complaint("a writable topic has got the source's grant"))?;
     copy.run(&format!("topics --delete --topic {TOPIC}"))?;
     wait_for_revocation(copy, "old")
+}
+
+/// The copy of a deleted topic keeps its denial, and gets no grant that is meant for a new topic.
+fn check_deleted_topic(source: &Endpoint<'_>, copy: &Endpoint<'_>) -> Result<(), String> {
+    let denial = format!("--deny-principal User:guest --operation Read --topic {TOPIC}");
+    source.run(&format!("acls --add {denial}"))?;
+    ["User:guest", "User:new"].iter().try_for_each(|user| copy.wait_for("acls --list", user))?;
+    copy.wait_for("mirror describe second", "MIRRORING")?;
+    source.run(&format!("topics --delete --topic {TOPIC}"))?;
+    source.run(&format!("acls --remove --force {denial}"))?;
+    change_grant(source, "--add", "stranger")?;
+    change_grant(source, "--remove --force", "new")?;
+    wait_for_revocation(copy, "new")?;
+    let list = copy.run("acls --list")?.has("User:guest")?;
+    expect(!list.stdout.contains("User:stranger"), || list.complaint("the old records have got a new reader"))
 }
 
 fn write_record(cluster: &Cluster) -> Result<(), String> {

@@ -89,7 +89,9 @@ impl Fault {
             Fault::Refused(ErrorCode::UnsupportedVersion) => "the source is older than Apache Kafka 2.8".to_owned(),
             Fault::Refused(code) => format!("the source answers {}; see its leader's log", code.name()),
             Fault::TopicMissing => format!("the source no longer has the partition; {keep_or_delete}"),
-Fault::Loop => "the source copies the topic from this cluster, as after the restore of either; fail over in the cluster that has more records".to_owned(),
+            Fault::Loop => {
+                "the source copies the topic from this cluster; fail over in the one that has more records".to_owned()
+            }
             Fault::TopicReplaced => {
                 format!("the source has a new topic of this name; {keep_or_delete} to mirror the new one")
             }

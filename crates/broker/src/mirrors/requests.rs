@@ -78,7 +78,12 @@ impl Context<'_> {
 
     /// Asks all brokers of this cluster for their part of the mirror's report.
     pub fn ask_for_reports(&mut self) -> Vec<ResponseSlot> {
-        let query = Query { mirror: Some(self.mirror.to_owned()), ..Default::default() };
+        self.ask_for_reports_of(Some(self.mirror.to_owned()))
+    }
+
+    /// `None` selects all mirrors.
+    pub fn ask_for_reports_of(&mut self, mirror: Option<String>) -> Vec<ResponseSlot> {
+        let query = Query { mirror, ..Default::default() };
         let brokers = self.world.image.brokers.values().filter(|broker| !broker.fenced);
         brokers.map(|broker| self.ask(Target::Broker(broker.id), Outgoing::new(query.to_request()))).collect()
     }

@@ -1,4 +1,4 @@
-//! The periodic copy of everything but records. A round copies topics, ACLs and groups side by side.
+//! The periodic copy of everything but records. A round copies the ACLs and then the topics, and the groups beside them.
 
 use std::collections::BTreeMap;
 use std::task::Poll;
@@ -100,8 +100,11 @@ impl Rounds {
         }
         let Some(Round { topics, acls, groups, findings }) = &mut self.round else { return i64::MAX };
         let problems = [
-            advance(topics, "topics", |sync| sync.poll(&self.findings, findings, cx)),
             advance(acls, "ACLs", |sync| sync.poll(cx)),
+            // A new copy's denials come before its records.
+            advance(topics, "topics", |sync| {
+                if acls.is_some() { Poll::Pending } else { sync.poll(&self.findings, findings, cx) }
+            }),
             advance(groups, "groups' offsets", |sync| sync.poll(findings, cx)),
         ];
         findings.problems.extend(problems.into_iter().flatten());

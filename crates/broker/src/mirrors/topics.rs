@@ -6,7 +6,7 @@ use std::task::Poll;
 use metadata::ConfigResource;
 use metadata::config::ConfigSource;
 use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID, safer_value};
-use metadata::mirror::{Action, PartitionState, Query, Report, SourceTopic, TopicReport, TopicState};
+use metadata::mirror::{Action, Query, Report, SourceTopic, TopicReport, TopicState};
 use protocol::LeaderEpoch;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -185,8 +185,9 @@ impl TopicSync {
     /// A source that has not confirmed a copy's records may be a restored one, whose settings would delete what only the copy has.
     fn hold_unconfirmed_settings(&mut self, findings: &mut Findings, cx: &Context<'_>) {
         let report = cx.merge_reports(&std::mem::take(&mut self.reports));
-        let is_confirmed = |copy: &TopicReport| copy.partitions.values().all(|p| p.state == PartitionState::Mirroring);
-        for topic in self.batch.iter_mut().filter(|topic| !report.topics.get(&topic.name).is_some_and(is_confirmed)) {
+        for topic in
+            self.batch.iter_mut().filter(|topic| !report.topics.get(&topic.name).is_some_and(TopicReport::is_mirroring))
+        {
             for (key, new) in &mut topic.settings {
                 let old = cx.world.image.topic_configs(&topic.name).and_then(|configs| configs.get(key));
                 if let Some(safer) = old.and_then(|old| safer_value(key, old, new)) {

@@ -153,7 +153,11 @@ impl MirrorChange<'_> {
     }
 
     /// It removes only ACLs that this mirror owns. It copies none if one is invalid here, because that may be a denial.
-    pub fn sync_acls(&mut self, acls: &[Acl], settings: &MirrorSettings) -> Result<(), String> {
+    pub fn sync_acls(
+        &mut self,
+        SourceAcls { acls, stale_copies }: &SourceAcls,
+        settings: &MirrorSettings,
+    ) -> Result<(), String> {
         let convert = |acl: &Acl| {
             let creation = AclCreation {
                 resource_type: acl.resource_type,
@@ -173,12 +177,17 @@ impl MirrorChange<'_> {
         let image = self.image();
         let is_ours = |id| image.mirrors.acls.get(&id).is_some_and(|owner| owner == self.mirror);
         let is_denial = |acl: &Acl| acl.permission == Permission::Deny as i8;
-        // A topic that this cluster has taken over keeps its ACLs when the source's are cleaned up.
-        let is_needed = |acl: &Acl| {
-            (is_denial(acl) || names_one_topic(acl)) && topics_under(acl, image).any(|id| !is_copy(id, image))
+        let stale_copies = BTreeSet::from_iter(stale_copies);
+        let is_current = |id| is_copy(id, image) && !stale_copies.contains(&id);
+        // A topic that has left its source keeps its ACLs when the source's are cleaned up. A stale copy still follows revocations.
+        let is_needed = |acl: &Acl| match is_denial(acl) {
+            true => !topics_under(acl, image).all(is_current),
+            false => names_one_topic(acl) && has_only_own_topics(acl, image),
         };
         // If the mirrors of both directions added ACLs, none could be removed.
-        let is_local = |acl: &Acl| settings.is_partial() || !is_denial(acl) && has_only_own_topics(acl, image);
+        let is_local = |acl: &Acl| {
+            settings.is_partial() || !is_denial(acl) && topics_under(acl, image).map(is_current).max() == Some(false)
+        };
         let outdated = image.acls.iter().filter(|(id, acl)| is_ours(*id) && !wanted.contains(*acl) && !is_needed(acl));
         let outdated = BTreeSet::from_iter(outdated.map(|(id, acl)| (is_denial(acl), id)));
         let mut missing =

@@ -48,8 +48,7 @@ pub enum Action {
 
     // Only brokers send the following.
     SyncTopics(Vec<SourceTopic>),
-    /// It has all selected ACLs of the source.
-    SyncAcls(Vec<Acl>),
+    SyncAcls(SourceAcls),
     /// It has the source's leader epochs.
     RaiseEpochs(BTreeMap<PartitionKey, LeaderEpoch>),
     RecordCuts(BTreeMap<PartitionKey, CutReport>),
@@ -113,6 +112,15 @@ pub struct SourceTopic {
 
 wire_struct!(SourceTopic { name, source_id, partitions, leader_epoch, replication_factor, settings });
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceAcls {
+    /// All selected ACLs of the source.
+    pub acls: Vec<Acl>,
+    /// These copies may have records that the source no longer has, so the source's ACLs may be meant for other ones.
+    pub stale_copies: Vec<Uuid>,
+}
+
+wire_struct!(SourceAcls { acls, stale_copies });
 wire_struct!(Acl { resource_type, resource_name, pattern_type, principal, host, operation, permission });
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -138,6 +138,13 @@ pub struct TopicReport {
 
 wire_struct!(TopicReport { id, source_id, state, is_fenced, fence_destination, partitions, cuts });
 
+impl TopicReport {
+    /// Whether the source has confirmed all partitions.
+    pub fn is_mirroring(&self) -> bool {
+        self.partitions.values().all(|p| p.state == PartitionState::Mirroring)
+    }
+}
+
 /// How the brokers divide the work of a round. If their rounds have different layouts, each may have left a part to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncLayout {

@@ -132,6 +132,8 @@ impl Cluster {
             let mirror = self.mirror()?;
             if is_requested && mirror.sync_layout.is_some() {
                 return Ok(mirror);
+            } else if !mirror.is_running {
+                return Err("another command has stopped the mirror".to_owned());
             }
             let silent = self.silent_brokers().map(|(id, error)| format!("broker {id} does not answer: {error}"));
             let cause = silent.chain(mirror.problems).next();

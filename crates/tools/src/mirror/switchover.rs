@@ -342,12 +342,15 @@ impl Switchover<'_> {
     /// Removes this run's fences, and returns the error to print. An earlier run may have sent a Stop, so its fences stay.
     fn undo(&mut self, why: &str) -> String {
         let why = why.trim_end_matches('.');
+        let has_fences = |source: &MirrorReport| {
+            source.topics.iter().any(|(name, topic)| topic.is_fenced && self.scope.contains(name))
+        };
         let unfence = || self.source.unfence(self.fenced.clone(), &self.destination.id);
         let remedy = "Run the command again, or add --cancel";
         match (!self.fenced.is_empty()).then(unfence) {
             Some(Err(error)) => format!("{why}. The source may still refuse writes, because {error}. {remedy}"),
-            _ if self.before.topics.iter().any(|(name, topic)| topic.is_fenced && self.scope.contains(name)) => {
-                format!("{why}. The source still refuses writes because of an earlier switchover. {remedy}")
+            _ if has_fences(&self.source.report().unwrap_or_else(|_| self.before.clone())) => {
+                format!("{why}. The source still refuses writes because of another switchover or a failover. {remedy}")
             }
             _ => format!("{why}. Nothing has changed"),
         }

@@ -33,6 +33,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("shorter tombstones", shorter_tombstones),
     ("loop", mutual_mirrors),
     ("two destinations", two_destinations),
+    ("empty transaction", empty_transaction),
     ("many topics", many_topics),
     ("group offsets", group_offsets),
     ("moving coordinator", moving_coordinator),
@@ -343,6 +344,17 @@ fn two_destinations() -> Verdict {
         sites.command(Source, action)?;
     }
     ensure!(sites.command(Source, Action::Fence(fence("c"))).is_err(), "the source hands a topic over twice");
+    Ok(())
+}
+
+/// A producer that a fence refuses aborts its transaction. If that moved the log end, no switchover could finish.
+fn empty_transaction() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    let (id, before) = (sites.report(Destination).topics[TOPIC].source_id, sites.leader_log(Source, FIRST)?.offsets);
+    sites.command(Source, Action::Fence(BTreeMap::from([(id, "b".to_owned())])))?;
+    sites.rig.run(1_000);
+    sites.on(Source).write_marker(FIRST, 77, false);
+    ensure!(sites.leader_log(Source, FIRST)?.offsets == before, "the fenced log has grown");
     Ok(())
 }
 
