@@ -168,6 +168,9 @@ fn fill(
         world.image.mirrors.topics.get(&key.topic_id).is_some_and(|topic| topic.state == TopicState::Paused);
     let fault = mirror.and_then(|mirror| mirror.partitions.fault(key));
     let explain = |fault: &Fault| fault.explain(key, world.image);
+    let is_damaged =
+        log.damage().is_some() || log.damaged_ranges().next().is_some() || log.unreadable_segments().next().is_some();
+    let damage = is_damaged.then_some(DAMAGED);
     (report.state, report.problem) = match (partition.access(), answer.zip(partition.source())) {
         (Access::Writable, _) => (PartitionState::Stopped, None),
         (Access::Fenced, _) => (PartitionState::Fenced, None),
@@ -177,11 +180,8 @@ fn fill(
             // A response of Apache Kafka can have records beyond its high watermark.
             report.source_offset = Some(end.max(report.log_end));
             report.lag_ms = Some(source.lag.lag_ms(high_watermark, world.now));
-            let is_damaged = log.damage().is_some()
-                || log.damaged_ranges().next().is_some()
-                || log.unreadable_segments().next().is_some();
             let problem = promotion::obstacle(&partition).filter(|_| partition.is_under_min_isr());
-            (PartitionState::Mirroring, problem.or(is_damaged.then_some(DAMAGED)).map(str::to_owned))
+            (PartitionState::Mirroring, damage.or(problem).map(str::to_owned))
         }
         _ if let Some(fault) = fault.filter(|fault| !fault.is_transient()) => {
             report.is_recoverable = fault.is_recoverable();
@@ -189,7 +189,7 @@ fn fill(
             (PartitionState::Failed, Some(explain(fault)))
         }
         _ => {
-            let known = mirror.and_then(|mirror| mirror.source.problem()).or_else(|| delay(&partition));
+            let known = mirror.and_then(|mirror| mirror.source.problem()).or(damage).or_else(|| delay(&partition));
             (PartitionState::Connecting, known.map(str::to_owned).or(fault.map(explain)))
         }
     };

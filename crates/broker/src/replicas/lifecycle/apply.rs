@@ -180,6 +180,7 @@ impl Replicas {
             }
         }
         if has_new_access {
+            self.repair.hurry();
             self.configure_replicas([key], world);
         }
         self.isr.review(key);

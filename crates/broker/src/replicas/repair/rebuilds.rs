@@ -13,6 +13,7 @@ use chronicle::EventKind;
 use protocol::records::ControlRecordType;
 use protocol::time::Now;
 use protocol::{Offset, PartitionKey};
+use replication::Access;
 use storage::Log;
 use storage::rebuild::{
     AnswerVerdict, Cancellations, NextStep, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES, SourceReport,
@@ -399,6 +400,11 @@ impl Rebuilds {
                 self.restart(key, now_ms + BUSY_MS);
             }
             Ok(RebuildStep::Blocked(offsets)) => self.on_rebuild_blocked(key, offsets, cx.table, cx.outcomes, world),
+            Ok(RebuildStep::Complete) if let Some(lost) = self.loss_of_mirror(key, cx.table) => {
+                self.restart(key, now_ms);
+                let why = "only the mirror's source may have them; see zwirn mirror describe".to_owned();
+                self.on_rebuild_failed(key, lost, why, cx.table, cx.outcomes, world.now);
+            }
             Ok(RebuildStep::Complete) => return self.swap_in_rebuild(key, damage_list, replays, cx, world),
             Err(error) => {
                 self.on_repair_error(key, &error, damage_list, replays, cx, world);
@@ -407,6 +413,15 @@ impl Rebuilds {
             }
         }
         false
+    }
+
+    /// Returns the first offsets that a mirror's copy is about to give up. It stays damaged instead, or a switchover would lose them.
+    fn loss_of_mirror(&mut self, key: PartitionKey, table: &ReplicaTable) -> Option<Range<Offset>> {
+        let start =
+            table.partition(key).filter(|partition| partition.access() == Access::Mirror)?.log().log_start_offset();
+        let repair = self.get(key);
+        let work = repair.work.as_ref().filter(|work| work.is_giving_up())?;
+        work.lost_offsets().iter().find(|lost| lost.end > repair.deleted_end.max(start)).cloned()
     }
 
     /// A segment that has vanished is a further hole. No other error of a repair takes anything offline, because it may

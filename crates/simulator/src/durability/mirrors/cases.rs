@@ -26,6 +26,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("reused epoch", reused_epoch),
     ("cleaned restore", cleaned_restore),
     ("emptied restore", emptied_restore),
+    ("lost segment", lost_segment),
     ("compacted recovery", compacted_recovery),
     ("missed tombstones", missed_tombstones),
     ("own retention", own_retention),
@@ -207,6 +208,27 @@ fn emptied_restore() -> Verdict {
         ensure!(is_expected, "the copy is {copy:?}");
     }
     Ok(())
+}
+
+/// All replicas of the copy lose a segment that the source still has. Only a failover gives its records up.
+fn lost_segment() -> Verdict {
+    let sites = &mut mirrored("", &[])?;
+    let base = sites.leader_log(Source, FIRST)?.offsets.end;
+    for _ in 0..2 {
+        sites.rig.run(3_000);
+        write(sites, Source).and(sites.converge())?;
+    }
+    sites.rig.run(10_000);
+    sites.kill_all(Destination);
+    sites.ids(Destination).for_each(|id| sites.rig.disk(id).put(format!("/data/t-0/{base:020}.log"), b""));
+    sites.heal(Destination);
+    sites.rig.run(30_000);
+    ensure!(sites.is_damaged(TOPIC), "the copy hides its loss");
+    sites.promote()?;
+    sites.eventually(|sites| {
+        ensure!(!sites.leader_log(Destination, FIRST)?.is_repairing, "the promoted log stays damaged");
+        Ok(())
+    })
 }
 
 /// The truncated leader needs a rebuild. It must not hand over to a follower that still has the lost records.

@@ -21,7 +21,7 @@ pub struct ReplicaLog {
     /// The keys are the batches' last offsets.
     pub batches: BTreeMap<i64, Vec<u8>>,
     /// The broker has reported damage, such as first batches that a truncation has left out.
-    is_repairing: bool,
+    pub is_repairing: bool,
     /// The id at each offset.
     pub records: BTreeMap<i64, u32>,
 }

@@ -54,6 +54,13 @@ fn power_loss(sites: &mut Sites) -> Verdict {
     // A recovery's truncation may be unflushed too. The partition then stops again.
     sites.has_source_loss |= sites.has_recovered;
     sites.heal(Destination);
+    // A later segment can survive without the end of the one before it. Only a new copy fills that hole.
+    let damaged = |sites: &mut Sites| TOPICS.into_iter().filter(|topic| sites.is_damaged(topic)).collect::<Vec<_>>();
+    sites.rig.run(5_000);
+    if !damaged(sites).is_empty() {
+        sites.rig.run(30_000);
+        damaged(sites).into_iter().for_each(|topic| sites.on(Destination).delete(topic));
+    }
     Ok(())
 }
 

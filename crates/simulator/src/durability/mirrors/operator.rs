@@ -203,6 +203,13 @@ impl Sites {
         Ok(())
     }
 
+    pub fn is_damaged(&mut self, topic: &str) -> bool {
+        let report = self.report(Destination);
+        report
+            .partitions()
+            .any(|(name, _, p)| name == topic && p.problem.as_ref().is_some_and(|why| why.contains("is damaged")))
+    }
+
     pub fn await_isr(&mut self, side: Side) -> Verdict {
         self.eventually(|sites| {
             for id in sites.ids(side) {
