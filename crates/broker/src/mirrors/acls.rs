@@ -67,8 +67,10 @@ impl AclSync {
             })
         });
         let acls = acls.filter(|acl| cx.settings.selects_acl(acl)).collect();
+        let is_open_by_default =
+            cx.world.config.authorizer.as_ref().is_some_and(|authorizer| authorizer.allows_if_none);
         let stale_copies = self.stale_copies(cx)?;
-        self.command = Some(cx.command(Action::SyncAcls(SourceAcls { acls, stale_copies })));
+        self.command = Some(cx.command(Action::SyncAcls(SourceAcls { acls, stale_copies, is_open_by_default })));
         Poll::Pending
     }
 

@@ -175,7 +175,7 @@ fn fill(
         (Access::Writable, _) => (PartitionState::Stopped, None),
         (Access::Fenced, _) => (PartitionState::Fenced, None),
         (Access::Promoting, _) => (PartitionState::Stopping, promotion::obstacle(&partition).map(str::to_owned)),
-        (Access::Mirror, _) if is_paused => (PartitionState::Paused, None),
+        (Access::Mirror, _) if is_paused => (PartitionState::Paused, damage.map(str::to_owned)),
         (Access::Mirror, Some(((end, _), source))) if !fault.is_some_and(Fault::is_missed_cleaning) => {
             // A response of Apache Kafka can have records beyond its high watermark.
             report.source_offset = Some(end.max(report.log_end));
@@ -189,7 +189,7 @@ fn fill(
             (PartitionState::Failed, Some(explain(fault)))
         }
         _ => {
-            let known = mirror.and_then(|mirror| mirror.source.problem()).or(damage).or_else(|| delay(&partition));
+            let known = damage.or(mirror.and_then(|mirror| mirror.source.problem())).or_else(|| delay(&partition));
             (PartitionState::Connecting, known.map(str::to_owned).or(fault.map(explain)))
         }
     };

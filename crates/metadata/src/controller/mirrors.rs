@@ -1,4 +1,4 @@
-//! Carries out the commands for mirrors. `mirror_sync.rs` has those that copy the source's topics and ACLs.
+//! Carries out the commands for mirrors. `mirror_sync.rs` and `mirror_acls.rs` have those that copy the source's topics and ACLs.
 //!
 //! The records of a topic are in an order in which every prefix is safe, because an old metadata.version has no transactions.
 

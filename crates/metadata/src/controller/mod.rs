@@ -23,6 +23,7 @@ mod elections;
 mod evacuation;
 mod feature_updates;
 mod log_inventory;
+mod mirror_acls;
 mod mirror_sync;
 mod mirrors;
 mod partition_change;

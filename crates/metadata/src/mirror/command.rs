@@ -118,9 +118,11 @@ pub struct SourceAcls {
     pub acls: Vec<Acl>,
     /// These copies may have records that the source no longer has, so the source's ACLs may be meant for other ones.
     pub stale_copies: Vec<Uuid>,
+    /// The sender's `allow.everyone.if.no.acl.found`.
+    pub is_open_by_default: bool,
 }
 
-wire_struct!(SourceAcls { acls, stale_copies });
+wire_struct!(SourceAcls { acls, stale_copies, is_open_by_default });
 wire_struct!(Acl { resource_type, resource_name, pattern_type, principal, host, operation, permission });
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ pub struct Authorizer {
     /// The principals of `super.users`.
     super_users: BTreeSet<String>,
     /// A resource without any ACL is open to all (`allow.everyone.if.no.acl.found`).
-    allows_if_none: bool,
+    pub allows_if_none: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ impl Authorizer {
 pub struct Judge<'a> {
     acls: Option<&'a AclIndex>,
     is_super_user: bool,
-    allows_if_none: bool,
+    pub allows_if_none: bool,
     address: IpAddr,
     own: Option<&'a PrincipalAcls>,
     everybodys: Option<&'a PrincipalAcls>,

@@ -119,7 +119,8 @@ fn warn_of_gaps(before: &MirrorReport, terminal: &mut Terminal<'_>) {
             ),
         );
     }
-    let failed = before.partitions().filter(|(.., p)| p.state != PartitionState::Connecting);
+    let failed =
+        before.partitions().filter(|(.., p)| p.problem.as_ref().is_some_and(|why| !before.problems.contains(why)));
     let failed = failed.filter_map(|(name, number, p)| Some((format!("{name}-{number}"), p.problem.clone()?)));
     for problem in before.problems.iter().chain(&grouped(failed.chain(before.topic_problems.clone()))) {
         // The remedies behind the semicolon need a running mirror.

@@ -170,6 +170,7 @@ fn a_mirrors_cut_decides_about_batches_that_the_log_no_longer_shows() {
     let header = |offset| BatchHeader { crc: offset as u32, ..Batch::parse(&txn(offset)).unwrap().header };
     let (offset, aborted) = (Offset(9), vec![OpenTransaction { producer_id: 7, first_offset: Offset(5) }]);
     let cut = Cut {
+        log_start: Offset::ZERO,
         offset,
         promotion_epoch: LeaderEpoch(300_000),
         source_end: offset,

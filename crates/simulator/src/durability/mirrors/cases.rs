@@ -519,13 +519,14 @@ fn fetch_12() -> Verdict {
     Ok(())
 }
 
-/// The mirror adds and removes the source's ACLs, and leaves the local ones alone.
+/// The mirror adds and removes the source's ACLs, and leaves the local ones alone. A paused copy must not become open to all.
 fn acls() -> Verdict {
-    let settings =
-        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n";
+    let settings = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n\
+         allow.everyone.if.no.acl.found=true\n";
     let sites = &mut mirrored(settings, &[("acls.include", ".*")])?;
-    for (side, principal) in [(Destination, "User:local"), (Source, "User:copied")] {
-        let (resource_name, principal, host) = (TOPIC.into(), principal.into(), "*".into());
+    sites.command(Destination, Action::Pause(None))?;
+    for (side, topic, principal) in [(Destination, TRIMMED, "User:local"), (Source, TOPIC, "User:copied")] {
+        let (resource_name, principal, host) = (topic.into(), principal.into(), "*".into());
         let acl = create_acls_request::AclCreation {
             resource_type: 2,
             resource_name,
@@ -565,6 +566,9 @@ fn acls() -> Verdict {
         3,
         &DeleteAclsRequest { filters: vec![filter], ..Default::default() },
     );
+    sites.rig.run(7_000);
+    expect(sites, 2)?;
+    sites.command(Destination, Action::Resume(None))?;
     sites.eventually(|sites| expect(sites, 1))
 }
 
