@@ -106,12 +106,13 @@ impl MirrorChange<'_> {
         };
         let (mut outdated, kept): (Vec<_>, Vec<_>) =
             image.acls.iter().partition(|(id, acl)| is_ours(*id) && !wanted.contains(*acl) && !is_needed(acl));
-        // If a topic without ACLs is open to all, only a working copy may lose its last one, and a stale copy gets its first ones.
+        // If a topic without ACLs is open to all, only a copy that gets all grants may lose its last one. A stale copy gets its first ones.
         let kept = kept.iter().take_while(|_| *is_open_by_default);
         let mut closed = BTreeSet::from_iter(kept.flat_map(|(_, acl)| topics_under(acl, image)));
+        let may_open = |id| is_current(id) && !settings.is_partial();
         outdated.retain(|(_, acl)| {
             !is_open_by_default
-                || topics_under(acl, image).filter(|id| !is_current(*id) && closed.insert(*id)).count() == 0
+                || topics_under(acl, image).filter(|id| !may_open(*id) && closed.insert(*id)).count() == 0
         });
         let takes_grants = |id| is_current(id) || *is_open_by_default && is_copy(id, image) && !closed.contains(&id);
         // If the mirrors of both directions added ACLs, none could be removed.

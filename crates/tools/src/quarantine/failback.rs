@@ -16,11 +16,12 @@ use crate::terminal::{Terminal, printable};
 /// The old source's clock may be this far behind the other cluster's.
 const CLOCK_SKEW_MS_MAX: i64 = 3_600_000;
 
-/// Whether the failback to this cut has made an entry. If the clocks leave that open, the leader epochs decide: the records of an
+/// Whether the failback to this cut has made an entry. If the clocks leave that open, the offsets and the leader epochs decide: the records of an
 /// earlier failover are at least two promotions old.
 pub(crate) fn is_of_failback(entry: &EntryInfo, cut: &Cut) -> bool {
     let age = cut.promotion_epoch.0.saturating_sub(entry.last_epoch);
-    let skew_ms = if age < PROMOTION_EPOCH_JUMP * 3 / 2 { CLOCK_SKEW_MS_MAX } else { 0 };
+    let is_plausible = age < PROMOTION_EPOCH_JUMP * 3 / 2 && entry.last_offset >= cut.stable_offset().0;
+    let skew_ms = if is_plausible { CLOCK_SKEW_MS_MAX } else { 0 };
     is_lost_by_leader(entry) && age > 0 && entry.time_ms > cut.time_ms.saturating_sub(skew_ms)
 }
 

@@ -57,7 +57,7 @@ pub struct ReplayIndex {
 }
 
 impl ReplayIndex {
-    /// Reads each partition of the target from its cut on, or all of it if it has no cut.
+    /// Reads each partition of the target from its cut or its first entry on, or all of it if it has no cut.
     pub fn read(
         client: &mut Client,
         target: &str,
@@ -73,7 +73,10 @@ impl ReplayIndex {
             // The abort markers and the reset of the producers can follow the cut, and their removal does not count.
             let start = cut.map_or(0, |cut| cut.offset.0 + i64::from(cut.aborted_count) + i64::from(cut.offset.0 > 0));
             let (offsets, mut found) = (start..live.offsets.end, 0);
-            let result = live.scan(cut.map_or(0, |cut| cut.offset.0), &mut |batch| {
+            // An entry from shortly before the failover may have been replayed on the old source.
+            let firsts =
+                entries.iter().filter(|entry| entry.partition == partition).map(|entry| entry.first_offset.max(0));
+            let result = live.scan(cut.map_or(0, |cut| firsts.fold(cut.offset.0, i64::min)), &mut |batch| {
                 let records = batch.records(&mut scratch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
                 for record in records.map_err(|error| ClientError::Malformed(error.to_string()))? {
                     found += i64::from(offsets.contains(&record.offset.0));

@@ -246,7 +246,7 @@ pub fn run(
         return Ok(());
     }
     let is_after_failover = entries.iter().any(|entry| history.precedes_promotion(&local, entry));
-    let is_repeatable = other.is_some() || (is_after_failover && source == target);
+    let is_repeatable = other.is_some() || is_after_failover;
     let is_compacted = super::target::has_compacted_entries(&mut local, entries);
     let is_original = source == target && (other.is_none() || history.follows_target);
     let of_source = shape(&local, source);
