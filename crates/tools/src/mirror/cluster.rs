@@ -6,8 +6,11 @@ use std::time::Duration;
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
 use metadata::mirror::{Action, Command, CommandResult, MirrorReport, Query, Report, Wire};
 use protocol::error::ErrorCode;
+use protocol::messages::OffsetForLeaderEpochRequest;
+use protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
 use protocol::wire::Uuid;
 
+use super::groups::Offsets;
 use super::output::grouped;
 use super::reports::{ReportReader, UNSUPPORTED};
 use super::settings::Values;
@@ -174,6 +177,37 @@ impl Cluster {
         self.client.metadata.topics.clear();
         self.client.refresh("metadata", Topics::All, false).map_err(|error| error.to_string())?;
         Ok(self.client.metadata.topics.clone())
+    }
+
+    /// Returns the leaders' log ends, which are the ends of their current epochs. ListOffsets stops at the high watermark, and producers
+    /// with `acks=1` can be beyond that.
+    pub(super) fn log_ends(&mut self, topics: &BTreeMap<String, Topic>) -> Result<Offsets, ClientError> {
+        let (mut by_leader, mut ends) = (BTreeMap::<i32, BTreeMap<&str, Vec<_>>>::new(), Offsets::new());
+        for (name, topic) in topics {
+            for (&partition, p) in topic.partitions.iter().filter(|(_, p)| p.leader >= 0) {
+                let asked = OffsetForLeaderPartition {
+                    partition,
+                    current_leader_epoch: p.leader_epoch,
+                    leader_epoch: p.leader_epoch,
+                    ..Default::default()
+                };
+                by_leader.entry(p.leader).or_default().entry(name).or_default().push(asked);
+            }
+        }
+        for (leader, topics) in by_leader {
+            let topics = topics.into_iter().map(|(name, partitions)| OffsetForLeaderTopic {
+                topic: name.into(),
+                partitions,
+                ..Default::default()
+            });
+            let request =
+                OffsetForLeaderEpochRequest { replica_id: -1, topics: topics.collect(), ..Default::default() };
+            for topic in self.client.once(Target::Broker(leader), |_| request.clone())?.get()?.topics {
+                let found = topic.partitions.iter().filter(|p| p.error_code == 0);
+                ends.extend(found.map(|p| ((topic.topic.to_string(), p.partition), p.end_offset)));
+            }
+        }
+        Ok(ends)
     }
 
     /// Returns those of the topics whose setting `key` contains `word`.

@@ -311,12 +311,22 @@ impl Switchover<'_> {
             }
             return Ok(ends);
         }
-        let topics = self.source.topics()?.into_iter().filter(|(name, _)| mirror.topics.contains_key(name));
-        let keys = topics.flat_map(|(name, topic)| topic.partitions.into_keys().map(move |n| (name.clone(), n)));
+        let mut topics = self.source.topics()?;
+        topics.retain(|name, _| mirror.topics.contains_key(name));
+        let log_ends = self
+            .source
+            .log_ends(&topics)
+            .map_err(|error| format!("the source does not report its log ends: {error}"))?;
+        let keys =
+            topics.into_iter().flat_map(|(name, topic)| topic.partitions.into_keys().map(move |n| (name.clone(), n)));
         let wanted = Vec::from_iter(keys.map(|key| (key, LATEST)));
         let [latest, stable] = [false, true].map(|read_committed| self.source.client.offsets(&wanted, read_committed));
         for (key @ (name, number), _) in &wanted {
             match [&latest, &stable].map(|found| Some(found.get(key)?.as_ref().ok()?.offset)) {
+                // The end is −1 in the message formats 0 and 1.
+                [Some(latest), _] if log_ends.get(key).is_none_or(|end| *end > latest) => {
+                    return Err(format!("the source has not replicated the end of {name}-{number}"));
+                }
                 [Some(latest), Some(stable)] if stable >= latest => ends.insert(key.clone(), stable),
                 [Some(_), Some(at)] => return Err(format!("a transaction is open in {name}-{number} at offset {at}")),
                 _ => return Err(format!("the source does not report the end of {name}-{number}")),

@@ -38,11 +38,31 @@ impl Origin {
         })
     }
 
+    /// A record that was quarantined and replayed several times has one set of headers for each time.
+    fn all_of(record: &Record<'_>, topic: &str) -> Vec<Origin> {
+        let headers = Vec::from_iter(record.headers.clone());
+        headers.windows(KEYS.len()).filter_map(|set| Origin::parse(set, topic)).collect()
+    }
+
     /// The content counts too, because another topic of the same name has the same origins.
     fn fingerprint(self, record: &Record<'_>) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self, record.key, record.value).hash(&mut hasher);
         hasher.finish()
+    }
+}
+
+/// The records of this run that the target has or gets. A later entry can hold the same ones, if the old source had replayed them itself.
+#[derive(Default)]
+pub struct DeliveredRecords(BTreeSet<u64>);
+
+impl DeliveredRecords {
+    /// Returns false for the first replayed copy of a known record. Applications may pass headers on, so a further copy is new.
+    pub fn insert(&mut self, origin: Origin, record: &Record<'_>, topic: &str) -> bool {
+        let key = |origin: Origin| origin.fingerprint(record) ^ record.timestamp as u64;
+        let is_copy = Origin::all_of(record, topic).last().is_some_and(|earlier| self.0.remove(&key(*earlier)));
+        self.0.insert(key(origin));
+        !is_copy
     }
 }
 
@@ -93,10 +113,8 @@ impl ReplayIndex {
         Ok(index)
     }
 
-    /// A record that was quarantined and replayed several times has one set of headers for each time.
     pub fn insert(&mut self, record: &Record<'_>, entries: &[EntryInfo]) {
-        let headers = Vec::from_iter(record.headers.clone());
-        for origin in headers.windows(KEYS.len()).filter_map(|set| Origin::parse(set, &entries[0].topic)) {
+        for origin in Origin::all_of(record, &entries[0].topic) {
             self.fingerprints.insert(origin.fingerprint(record));
             let covers = |entry: &EntryInfo| {
                 entry.partition == origin.partition

@@ -11,7 +11,7 @@ use storage::quarantine::Reason;
 
 use super::failback::{MirrorHistory, is_of_failback, was_aborted, was_copied};
 use super::merge::{BatchCopy, Merge};
-use super::origin::{Origin, ReplayIndex};
+use super::origin::{DeliveredRecords, Origin, ReplayIndex};
 use super::output::count;
 use super::remote::{Brokers, LivePartition};
 use super::salvage::{Transactions, TxnState};
@@ -215,6 +215,7 @@ struct Replay<'a> {
     is_dry_run: bool,
     is_compacted: bool,
     index: ReplayIndex,
+    delivered: DeliveredRecords,
     keeps_partitions: bool,
     history: &'a MirrorHistory,
     /// Retention is about to delete the records with an earlier timestamp.
@@ -265,6 +266,7 @@ pub fn run(
         is_dry_run: parsed.has("dry-run"),
         is_compacted,
         index: ReplayIndex::default(),
+        delivered: DeliveredRecords::default(),
         keeps_partitions: is_original
             || shape(client, target).zip(of_source).is_some_and(|(target, source)| target.0 == source.0),
         history: &history,
@@ -358,7 +360,10 @@ impl Replay<'_> {
         let Candidate { batch: BatchCopy { header, .. }, record, state, skip } = candidate;
         let origin =
             Origin { partition: entry.partition, offset: record.offset.0, epoch: header.partition_leader_epoch.0 };
-        if let Some(skip) = skip.or_else(|| self.index.skip(origin, &record)) {
+        let skip = skip.or_else(|| self.index.skip(origin, &record));
+        let is_delivered = matches!(skip, None | Some(Skip::Present | Skip::Replayed));
+        let is_copy = self.history.is_mirrored && is_delivered && !self.delivered.insert(origin, &record, &entry.topic);
+        if let Some(skip) = skip.or(is_copy.then_some(Skip::Duplicate)) {
             *self.skipped.entry(skip).or_default() += 1;
             return Ok(());
         }

@@ -7,7 +7,7 @@ use storage::mem::MemDisk;
 use storage::{Disk, FileRef, OpenMode};
 
 use super::merge::Merge;
-use super::origin::{Origin, ReplayIndex};
+use super::origin::{DeliveredRecords, Origin, ReplayIndex};
 use super::replay::{BatchFilter, Skip, fate, possible_places};
 use super::salvage::{EntryReader, Piece};
 use super::*;
@@ -266,4 +266,7 @@ fn a_replayed_record_is_recognized_by_each_of_its_origins() {
     assert_eq!(origins.map(|origin| index.skip(origin, &record)), [Some(Skip::Replayed), Some(Skip::Replayed), None]);
     index.cleaned_partitions.insert(0);
     assert_eq!(index.skip(origins[2], &record), Some(Skip::Uncertain));
+    // The record is a replay of its last origin, and only its first copy is skipped.
+    let mut delivered = DeliveredRecords::default();
+    assert_eq!([1, 2, 0].map(|at| delivered.insert(origins[at], &record, "t")), [true, false, true]);
 }
