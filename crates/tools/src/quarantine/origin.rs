@@ -70,6 +70,8 @@ impl DeliveredRecords {
 #[derive(Default)]
 pub struct ReplayIndex {
     fingerprints: BTreeSet<u64>,
+    /// The old source has replayed these itself, and the mirror has copied them.
+    mirrored: BTreeSet<u64>,
     /// The target has records of these source partitions.
     pub replayed_partitions: BTreeSet<i32>,
     /// Compaction or retention may have removed replayed records of these source partitions.
@@ -101,6 +103,11 @@ impl ReplayIndex {
                 for record in records.map_err(|error| ClientError::Malformed(error.to_string()))? {
                     found += i64::from(offsets.contains(&record.offset.0));
                     index.insert(&record, entries);
+                    if cut.is_some_and(|cut| record.offset < cut.stable_offset()) {
+                        index
+                            .mirrored
+                            .extend(Origin::all_of(&record, target).last().map(|origin| origin.fingerprint(&record)));
+                    }
                 }
                 Ok(())
             });
@@ -125,6 +132,10 @@ impl ReplayIndex {
                 self.replayed_partitions.insert(origin.partition);
             }
         }
+    }
+
+    pub fn has_mirrored_replay(&self, origin: Origin, record: &Record<'_>) -> bool {
+        self.mirrored.contains(&origin.fingerprint(record))
     }
 
     pub fn skip(&self, origin: Origin, record: &Record<'_>) -> Option<Skip> {

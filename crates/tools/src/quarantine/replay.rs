@@ -362,7 +362,10 @@ impl Replay<'_> {
             Origin { partition: entry.partition, offset: record.offset.0, epoch: header.partition_leader_epoch.0 };
         let skip = skip.or_else(|| self.index.skip(origin, &record));
         let is_delivered = matches!(skip, None | Some(Skip::Present | Skip::Replayed));
-        let is_copy = self.history.is_mirrored && is_delivered && !self.delivered.insert(origin, &record, &entry.topic);
+        // In a compacted topic, the later copy has decided its key's value.
+        let may_recur =
+            self.history.is_mirrored && !self.is_compacted && !self.index.has_mirrored_replay(origin, &record);
+        let is_copy = may_recur && is_delivered && !self.delivered.insert(origin, &record, &entry.topic);
         if let Some(skip) = skip.or(is_copy.then_some(Skip::Duplicate)) {
             *self.skipped.entry(skip).or_default() += 1;
             return Ok(());
