@@ -188,6 +188,7 @@ fn a_mirrors_cut_decides_about_batches_that_the_log_no_longer_shows() {
     let entry = |(last_epoch, time_ms)| EntryInfo {
         reason: "lost-by-leader".to_owned(),
         log_start: 50,
+        last_offset: 60,
         last_epoch,
         time_ms,
         ..Default::default()
