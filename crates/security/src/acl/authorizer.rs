@@ -78,7 +78,7 @@ impl Authorizer {
 pub struct Judge<'a> {
     acls: Option<&'a AclIndex>,
     is_super_user: bool,
-    pub allows_if_none: bool,
+    allows_if_none: bool,
     address: IpAddr,
     own: Option<&'a PrincipalAcls>,
     everybodys: Option<&'a PrincipalAcls>,
