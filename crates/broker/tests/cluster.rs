@@ -66,6 +66,8 @@ mod moves;
 mod new_topics;
 #[path = "cluster/pacing.rs"]
 mod pacing;
+#[path = "cluster/parts.rs"]
+mod parts;
 #[path = "cluster/paused_retention.rs"]
 mod paused_retention;
 #[path = "cluster/pipelining.rs"]

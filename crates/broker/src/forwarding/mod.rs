@@ -2,6 +2,7 @@
 //! that wait until this broker has applied their change.
 
 mod configs;
+mod parts;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,6 +18,7 @@ use crate::gateway::{Client, Context, Reply, ReplyTo, applied_offset_of};
 use crate::limits::{ClientKey, Limit, MemoryLedger};
 use crate::links::REQUESTS_MAX;
 use crate::world::World;
+use parts::Parts;
 
 pub(crate) use configs::{ConfigResult, LocalResults, respond_to_alter_configs};
 
@@ -32,6 +34,8 @@ const CLIENT_ACTIVE_MAX: usize = 4;
 const TIMEOUT_MS: i64 = 30_000;
 /// The pause between attempts while the controller is unknown or answers NOT_CONTROLLER.
 const RETRY_MS: i64 = 20;
+/// The node serves other clients for this long before it sends a large request or its next part.
+const PAUSE_MS: i64 = 5;
 /// A broker that reaches the controller but not the metadata log holds a response for at most this long.
 const APPLY_WAIT_MS: i64 = 1_000;
 /// An envelope's header and fields take less than this, apart from the request and the user's name.
@@ -56,14 +60,16 @@ pub(crate) enum Outcome {
 /// A client's request on its way to the controller.
 pub(crate) struct Forward {
     pub reply: ReplyTo,
-    /// The header and the body.
+    /// The header and the body, of the current part if there are several.
     pub request: Vec<u8>,
     pub client: Client,
     pub deadline_ms: i64,
     pub charge: Charge,
     /// The resources that this broker has taken out of the request.
     local: LocalResults,
-    not_before_ms: i64,
+    parts: Option<Parts>,
+    /// A large request has none until the next poll, because reading it has taken an unknown time.
+    not_before_ms: Option<i64>,
 }
 
 /// A request's part of [`PENDING_BYTES_MAX`].
@@ -71,17 +77,26 @@ pub(crate) struct Forward {
 pub(crate) struct Charge {
     client: ClientKey,
     bytes: usize,
+    has_parts: bool,
 }
 
 impl Charge {
     fn of(cx: &Context, frame: &[u8]) -> Charge {
-        Charge { client: cx.client_key(), bytes: frame.len().clamp(CHARGE_BYTES_MIN, CHARGE_BYTES_MAX) }
+        Charge {
+            client: cx.client_key(),
+            bytes: frame.len().clamp(CHARGE_BYTES_MIN, CHARGE_BYTES_MAX),
+            has_parts: false,
+        }
     }
 }
 
 impl Forward {
     pub fn envelope(&self) -> EnvelopeRequest<'static> {
         self.client.envelope(self.request.clone())
+    }
+
+    fn due_ms(&self) -> i64 {
+        self.not_before_ms.unwrap_or(0).min(self.deadline_ms)
     }
 }
 
@@ -100,6 +115,8 @@ pub(crate) struct Forwarder {
     /// For each client with pending requests: how many are under way, and the others.
     clients: BTreeMap<ClientKey, (usize, VecDeque<Box<Forward>>)>,
     waiting: VecDeque<Box<Forward>>,
+    /// While a request with parts is under way, the others wait here, so that only one of them collects results.
+    divided: Option<VecDeque<Box<Forward>>>,
     unapplied: Vec<UnappliedResponse>,
     outcomes: Vec<Outcome>,
 }
@@ -107,23 +124,25 @@ pub(crate) struct Forwarder {
 impl Forwarder {
     /// Fails if the client's pending requests have used up its share.
     pub fn check_share(&self, cx: &Context, frame: &[u8]) -> Result<(), Limit> {
-        let Charge { client, bytes } = Charge::of(cx, frame);
+        let Charge { client, bytes, .. } = Charge::of(cx, frame);
         if self.pending.allows(client, bytes, PENDING_BYTES_MAX) { Ok(()) } else { Err(Limit::Forwards) }
     }
 
     /// `frame` is the request's header and body, without the resources in `local`.
-    pub fn forward(&mut self, cx: &Context, frame: &[u8], local: LocalResults, now: Now) {
+    pub fn forward(&mut self, cx: &Context, frame: &[u8], local: LocalResults, world: &World<'_>) {
         let principal = cx.principal.clone().expect("a node sends its own requests to the controller directly");
-        let charge = Charge::of(cx, frame);
+        let (mut parts, now) = (Parts::of(cx, frame, world), world.now);
+        let charge = Charge { has_parts: parts.is_some(), ..Charge::of(cx, frame) };
         self.pending.add(charge.client, charge.bytes);
         self.clients.entry(charge.client).or_default().1.push_back(Box::new(Forward {
             reply: cx.reply,
-            request: frame.to_vec(),
+            request: parts.as_mut().and_then(Parts::next_request).unwrap_or_else(|| frame.to_vec()),
             client: Client { peer: cx.peer, principal },
             deadline_ms: now.mono_ms + TIMEOUT_MS,
             charge,
             local,
-            not_before_ms: now.mono_ms,
+            parts,
+            not_before_ms: None,
         }));
         self.send_next(charge.client);
     }
@@ -132,14 +151,22 @@ impl Forwarder {
         let Some((active, queue)) = self.clients.get_mut(&client) else { return };
         if let Some(forward) = queue.pop_front_if(|_| *active < CLIENT_ACTIVE_MAX) {
             *active += 1;
-            self.outcomes.push(Outcome::Send(forward));
+            match &mut self.divided {
+                Some(divided) if forward.charge.has_parts => divided.push_back(forward),
+                None if forward.charge.has_parts => {
+                    self.divided = Some(VecDeque::new());
+                    self.waiting.push_back(forward);
+                }
+                _ if forward.charge.bytes == CHARGE_BYTES_MAX => self.waiting.push_back(forward),
+                _ => self.outcomes.push(Outcome::Send(forward)),
+            }
         } else if *active == 0 {
             self.clients.remove(&client);
         }
     }
 
     pub fn retry_later(&mut self, mut forward: Box<Forward>, now: Now) {
-        forward.not_before_ms = now.mono_ms + RETRY_MS;
+        forward.not_before_ms = Some(now.mono_ms + RETRY_MS);
         self.waiting.push_back(forward);
     }
 
@@ -148,7 +175,7 @@ impl Forwarder {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        let retries = self.waiting.iter().map(|forward| forward.not_before_ms.min(forward.deadline_ms));
+        let retries = self.waiting.iter().map(|forward| forward.due_ms());
         retries.chain(self.unapplied.iter().map(|response| response.until_ms)).min().unwrap_or(i64::MAX)
     }
 
@@ -167,13 +194,13 @@ impl Forwarder {
         for response in self.unapplied.extract_if(.., is_due).collect::<Vec<_>>() {
             self.on_response(response.forward, response.frame);
         }
-        if self.waiting.iter().all(|forward| forward.not_before_ms.min(forward.deadline_ms) > now_ms) {
+        if self.waiting.iter().all(|forward| forward.due_ms() > now_ms) {
             return;
         }
-        for forward in std::mem::take(&mut self.waiting) {
+        for mut forward in std::mem::take(&mut self.waiting) {
             if forward.deadline_ms <= now_ms {
                 self.refuse(*forward, ErrorCode::RequestTimedOut);
-            } else if forward.not_before_ms <= now_ms {
+            } else if *forward.not_before_ms.get_or_insert(now_ms + PAUSE_MS) <= now_ms {
                 self.outcomes.push(Outcome::Send(forward));
             } else {
                 self.waiting.push_back(forward);
@@ -200,7 +227,8 @@ impl Forwarder {
             ErrorCode::None => {
                 let data = envelope.response_data.as_deref().unwrap_or_default();
                 let frame = [&(data.len() as i32).to_be_bytes(), data].concat();
-                match applied_offset_of(&envelope).filter(|offset| *offset > world.offset) {
+                let is_last = forward.parts.as_ref().is_none_or(Parts::are_all_sent);
+                match applied_offset_of(&envelope).filter(|offset| is_last && *offset > world.offset) {
                     Some(offset) => {
                         let until_ms = world.now.mono_ms + APPLY_WAIT_MS;
                         self.unapplied.push(UnappliedResponse { offset, until_ms, forward: *forward, frame });
@@ -225,25 +253,43 @@ impl Forwarder {
         Ok(())
     }
 
-    /// `frame` is the controller's whole response to the client's request.
+    /// `frame` is the controller's whole response to the client's request, or to its current part.
     pub fn on_response(&mut self, forward: Forward, frame: Vec<u8>) {
-        let Forward { reply: to, local, charge, .. } = forward;
+        let next = self.finish_part(forward, frame);
+        self.waiting.extend(next.map(Box::new));
+    }
+
+    /// Returns the request if it has another part, and responds otherwise.
+    fn finish_part(&mut self, mut forward: Forward, frame: Vec<u8>) -> Option<Forward> {
+        if let Some(parts) = &mut forward.parts {
+            if parts.add_response(forward.reply, &frame).is_none() {
+                self.end(forward, Reply::Close("the controller's response is malformed".to_owned()));
+                return None;
+            }
+            if let Some(request) = parts.next_request() {
+                return Some(Forward { request, not_before_ms: None, ..forward });
+            }
+        }
+        let Forward { reply: to, local, charge, parts, .. } = forward;
+        let frame = parts.map_or(frame, |parts| parts.join(to));
         self.release(charge);
         let field = to.key.throttle_at(to.version).and_then(|at| frame.get(at..)?.first_chunk());
         let throttle_ms = field.map_or(0, |field| i32::from_be_bytes(*field));
         let reply =
             if local.is_empty() { Reply::frame(frame) } else { respond_to_alter_configs(to, local, frame.get(4..)) };
         self.outcomes.push(Outcome::Reply { to, reply, throttle_ms });
+        None
     }
 
-    /// Responds in the controller's place.
+    /// Responds in the controller's place. The parts that it has answered keep their results.
     pub fn refuse(&mut self, forward: Forward, code: ErrorCode) {
-        let (to, mut reader) = (forward.reply, Reader::new(&forward.request));
-        let body =
-            decode_request_header(&mut reader).map(|_| forward.request.get(reader.position()..).unwrap_or_default());
-        match body.and_then(|body| to.refuse_raw(body, code, None)) {
-            Ok(Reply::Send(frame)) => self.on_response(forward, frame.bytes),
-            _ => self.end(forward, Reply::Close(format!("{}: {}", to.key.name(), code.name()))),
+        let mut rest = Some(forward);
+        while let Some(forward) = rest {
+            let (to, mut reader) = (forward.reply, Reader::new(&forward.request));
+            rest = match decode_request_header(&mut reader).and_then(|_| to.refuse_raw(reader.rest(), code, None)) {
+                Ok(Reply::Send(frame)) => self.finish_part(forward, frame.bytes),
+                _ => return self.end(forward, Reply::Close(format!("{}: {}", to.key.name(), code.name()))),
+            };
         }
     }
 
@@ -256,6 +302,12 @@ impl Forwarder {
     pub fn release(&mut self, charge: Charge) {
         self.pending.remove(charge.client, charge.bytes);
         self.clients.entry(charge.client).and_modify(|(active, _)| *active -= 1);
+        if charge.has_parts {
+            match self.divided.as_mut().and_then(VecDeque::pop_front) {
+                Some(next) => self.waiting.push_back(next),
+                None => self.divided = None,
+            }
+        }
         self.send_next(charge.client);
     }
 

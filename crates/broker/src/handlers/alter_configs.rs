@@ -11,7 +11,6 @@ use protocol::codec::encode_all;
 use protocol::enums::config_resource_type::BROKER_LOGGER;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
-use protocol::time::Now;
 use protocol::wire::DecodeError;
 use security::acl::Operation;
 
@@ -20,6 +19,7 @@ use crate::authorization::NOT_AUTHORIZED;
 use crate::forwarding::{ConfigResult, Forwarder, LocalResults, respond_to_alter_configs};
 use crate::gateway::{HeldRequest, Reply, RequestFrame};
 use crate::loggers::Loggers;
+use crate::world::World;
 
 /// A request after the broker's checks.
 pub(crate) struct CheckedRequest {
@@ -68,11 +68,11 @@ pub(crate) fn check(
 
 impl CheckedRequest {
     /// Forwards the resources that the broker has not decided, or responds if none is left.
-    pub fn forward(self, trial: Result<(), String>, forwarder: &mut Forwarder, now: Now) -> Handled {
+    pub fn forward(self, trial: Result<(), String>, forwarder: &mut Forwarder, world: &World<'_>) -> Handled {
         let CheckedRequest { request: HeldRequest { cx, frame, body_at }, mut decided, tried } = self;
         decided.extend(trial.err().map(|why| (tried, Err((ErrorCode::InvalidRequest, why)))));
         if decided.is_empty() {
-            forwarder.forward(&cx, &frame, Vec::new(), now);
+            forwarder.forward(&cx, &frame, Vec::new(), world);
             return Ok(Reply::Later);
         }
         let (head, body) = frame.split_at_checked(body_at).unwrap_or_default();
@@ -102,7 +102,7 @@ impl CheckedRequest {
             return Ok(respond_to_alter_configs(cx.reply, out, None));
         }
         let rest = rest.expect("a part of a request fits the request's version");
-        forwarder.forward(&cx, &[head, &rest].concat(), out, now);
+        forwarder.forward(&cx, &[head, &rest].concat(), out, world);
         Ok(Reply::Later)
     }
 }

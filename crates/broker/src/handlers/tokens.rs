@@ -99,7 +99,7 @@ pub(crate) fn check_and_forward(
     } else if !may_have_tokens(call, gateway) {
         return call.refuse_raw(body, NOT_ALLOWED, None);
     }
-    forwarder.forward(call.cx, frame, Vec::new(), call.world.now);
+    forwarder.forward(call.cx, frame, Vec::new(), &call.world);
     Ok(Reply::Later)
 }
 

@@ -38,7 +38,7 @@ pub(crate) fn create_topics(call: &Call<'_>, body: &[u8], controller: &mut Contr
             return controller.create_topics(&request, quota);
         }
         let is_open = rights.may_quietly(Operation::Create, ResourceType::Cluster, CLUSTER_NAME);
-        let once = once(request.topics.iter().map(|topic| topic.name.to_string()));
+        let once = once(request.topics.iter().map(|topic| topic.name.clone()));
         let denied: Vec<_> = request
             .topics
             .extract_if(.., |topic| {
@@ -99,7 +99,7 @@ pub(crate) fn create_partitions(call: &Call<'_>, body: &[u8], controller: &mut C
         if rights.are_all() {
             return controller.create_partitions(&request, quota);
         }
-        let once = once(request.topics.iter().map(|topic| topic.name.to_string()));
+        let once = once(request.topics.iter().map(|topic| topic.name.clone()));
         let may = |name: &str| !once.contains(name) || rights.may(Operation::Alter, ResourceType::Topic, name);
         let denied: Vec<_> = request.topics.extract_if(.., |topic| !may(&topic.name)).collect();
         let mut result = controller.create_partitions(&request, quota);
@@ -162,14 +162,9 @@ pub(crate) fn incremental_alter_configs(
 
 /// Returns the names that occur once. The controller rejects duplicates regardless of permissions.
 fn once<T: Ord + Clone>(names: impl Iterator<Item = T>) -> BTreeSet<T> {
-    let (mut once, mut twice) = (BTreeSet::new(), BTreeSet::new());
-    for name in names {
-        if !once.insert(name.clone()) {
-            twice.insert(name);
-        }
-    }
-    once.retain(|name| !twice.contains(name));
-    once
+    let mut names: Vec<T> = names.collect();
+    names.sort();
+    names.chunk_by(T::eq).filter(|same| same.len() == 1).flatten().cloned().collect()
 }
 
 /// Removes the resources whose configuration the caller may not alter, and returns the type, name and error of each.

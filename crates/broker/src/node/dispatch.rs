@@ -126,7 +126,7 @@ impl Node {
                 match alter_configs::check(call, RequestFrame { frame, body_at }, &self.file_config, &mut self.loggers)?
                 {
                     (request, Some(trial)) => self.try_config(request, trial, now),
-                    (request, None) => request.forward(Ok(()), &mut self.forwarder, now),
+                    (request, None) => request.forward(Ok(()), &mut self.forwarder, &call.world),
                 }
             }
             ApiKey::CreateDelegationToken | ApiKey::RenewDelegationToken | ApiKey::ExpireDelegationToken => {
@@ -134,7 +134,7 @@ impl Node {
             }
             ApiKey::CreatePartitions if let Some(refusal) = topic_changes::refuse_internal(call, body)? => Ok(refusal),
             _ => {
-                self.forwarder.forward(cx, frame, Vec::new(), now);
+                self.forwarder.forward(cx, frame, Vec::new(), &call.world);
                 Ok(Reply::Later)
             }
         };

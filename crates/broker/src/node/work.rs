@@ -188,7 +188,7 @@ impl Node {
             }
             (Task::ConfigTrial(request), Output::Trial(result)) => {
                 let to = request.request.cx.reply;
-                let handled = request.forward(result, &mut self.forwarder, now);
+                let handled = request.forward(result, &mut self.forwarder, &world!(self, now));
                 self.finish(to, handled);
                 self.settle_forwarder(now);
             }
@@ -200,7 +200,7 @@ impl Node {
         let trials = self.tasks.running.values().filter(|(task, _)| matches!(task, Task::ConfigTrial(_)));
         if trials.count() >= TRIALS_MAX {
             let why = "too many changes of listeners or keys are under way".to_owned();
-            return request.forward(Err(why), &mut self.forwarder, now);
+            return request.forward(Err(why), &mut self.forwarder, &world!(self, now));
         }
         self.run(Task::ConfigTrial(Box::new(request)), Work::TryConfig(trial), now);
         Ok(Reply::Later)

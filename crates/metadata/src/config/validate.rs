@@ -35,8 +35,14 @@ pub fn validate_topic_configs(
             "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
         ));
     }
-    let was_tiered = Resolver::new(before, dynamic, node).topic_value("remote.storage.enable") == "true";
-    remote_rules::check_topic(&TopicConfig::resolve(Some(overrides), dynamic, node), was_tiered, node)
+    let is_tiered = |configs| Resolver::new(configs, dynamic, node).topic_value("remote.storage.enable") == "true";
+    // Resolving all keys takes ten times as long as the other checks.
+    match (is_tiered(before), is_tiered(Some(overrides))) {
+        (false, false) => Ok(()),
+        (was_tiered, _) => {
+            remote_rules::check_topic(&TopicConfig::resolve(Some(overrides), dynamic, node), was_tiered, node)
+        }
+    }
 }
 
 /// One dynamic configuration of brokers. Unknown names pass: they may belong to a plugin (DynamicConfig.Broker).

@@ -114,6 +114,7 @@ impl Controller {
         forwarded: bool,
         records: &mut Vec<Record>,
     ) -> Result<(), ApiError> {
+        check_key_count(changes.len())?;
         let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidConfig, why));
         for (_, value) in changes.iter().filter(|(name, _)| target.kind == BROKER && name == CORDONED_LOG_DIRS) {
             self.check_cordoned(target, value.as_deref(), forwarded)?;
@@ -155,9 +156,7 @@ impl Controller {
             if is_same && target.kind != BROKER {
                 continue;
             }
-            if records.len() >= RECORDS_MAX_PER_OPERATION {
-                return Err(ApiError::new(ErrorCode::PolicyViolation, "the request alters too many keys at once"));
-            }
+            check_key_count(records.len() + 1)?;
             records.push(config_record(target, &name, value.as_deref()));
         }
         Ok(())
@@ -409,6 +408,11 @@ fn key(kind: i8, name: &str) -> Option<&'static config::ConfigKey> {
 /// APPEND and SUBTRACT apply only to keys of type LIST.
 fn is_list(kind: i8, name: &str) -> bool {
     key(kind, name).is_some_and(|key| key.config_type == config::ConfigType::List)
+}
+
+pub(super) fn check_key_count(keys: usize) -> Result<(), ApiError> {
+    let too_many = || ApiError::new(ErrorCode::PolicyViolation, "the request alters too many keys at once");
+    if keys > RECORDS_MAX_PER_OPERATION { Err(too_many()) } else { Ok(()) }
 }
 
 /// Rejects a repeated resource or a repeated key.

@@ -12,9 +12,10 @@ use protocol::wire::{Str, Uuid};
 use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use super::activation::config_record;
+use super::configs::check_key_count;
 use super::topics::{CLUSTER_METADATA_TOPIC, validate_topic_name};
 use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, own};
-use crate::config::ConfigSource;
+use crate::config::{ConfigSource, NodeConfig};
 use crate::image::ConfigResource;
 
 /// A topic that passed every check.
@@ -26,6 +27,15 @@ struct NewTopic {
     records: Vec<Record>,
 }
 
+/// An invalid topic counts too, so that a request's limit is checked before anything is allocated.
+pub fn requested_partitions(topic: &CreatableTopic<'_>, node: &NodeConfig) -> usize {
+    match (topic.assignments.len(), topic.num_partitions) {
+        (0, -1) => node.num_partitions.max(0) as usize,
+        (0, count) => count.max(0) as usize,
+        (count, _) => count,
+    }
+}
+
 impl Controller {
     pub fn create_topics(
         &mut self,
@@ -33,7 +43,8 @@ impl Controller {
         quota: &mut MutationQuota,
     ) -> ControllerResult<CreateTopicsResponse<'static>> {
         let repeated = repeated_names(request);
-        let is_excessive = self.requested_partitions(request) > RECORDS_MAX_PER_OPERATION as i64;
+        let requested = request.topics.iter().map(|topic| requested_partitions(topic, &self.settings.node));
+        let is_excessive = requested.sum::<usize>() > RECORDS_MAX_PER_OPERATION;
         let defaults = self.default_topic_configs();
         let mut records = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
@@ -72,16 +83,6 @@ impl Controller {
             Err(error) => (Vec::new(), refusal(&topic.name, error)),
         };
         ControllerResult { records, response: CreateTopicsResponse { topics: vec![result], ..Default::default() } }
-    }
-
-    /// Returns an upper bound. It includes invalid topics, so that the limit is checked before anything is allocated.
-    fn requested_partitions(&self, request: &CreateTopicsRequest<'_>) -> i64 {
-        let wanted = |topic: &CreatableTopic<'_>| match (topic.assignments.len(), topic.num_partitions) {
-            (0, -1) => i64::from(self.settings.node.num_partitions),
-            (0, n) => i64::from(n.max(0)),
-            (n, _) => n as i64,
-        };
-        request.topics.iter().map(wanted).sum()
     }
 
     fn new_topic(
@@ -129,6 +130,7 @@ impl Controller {
     }
 
     pub(super) fn creation_configs(&self, topic: &CreatableTopic<'_>) -> Result<BTreeMap<String, String>, ApiError> {
+        check_key_count(topic.configs.len())?;
         let mut configs = BTreeMap::new();
         let nulls: Vec<&str> = topic.configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_ref()).collect();
         if !nulls.is_empty() {

@@ -73,6 +73,7 @@ pub use activation::Bootstrap;
 pub use adoption::{AdoptedPartition, Adoption};
 pub use capacity::CapacityReport;
 pub use completeness::{INTACT_INCARNATIONS_TAG, LossReport};
+pub use create_topics::requested_partitions;
 pub use diagnosis::Finding;
 use evacuation::Evacuations;
 pub use evacuation::{EvacuationStep, PlantedEvacuationFaults, Restraint};
@@ -99,7 +100,7 @@ use crate::image::{MetadataDelta, MetadataImage};
 type Record = MetadataRecord<'static>;
 
 /// The most records that one user request may generate (`QuorumController.MAX_RECORDS_PER_USER_OP`).
-const RECORDS_MAX_PER_OPERATION: usize = 10_000;
+pub const RECORDS_MAX_PER_OPERATION: usize = 10_000;
 /// The most preferred or unclean leader elections in one periodic round.
 const ELECTIONS_MAX_PER_ROUND: usize = 1_000;
 /// Producer ids are handed out to brokers in blocks of this size.

@@ -1,0 +1,74 @@
+//! A broker forwards a large change in parts, and the client gets one response.
+
+use super::*;
+
+impl Cluster {
+    /// Only validates topics of 100 partitions each, and returns the results by name.
+    fn try_topics(&mut self, id: i32, version: i16, numbers: impl Iterator<Item = usize>) -> Vec<(String, ErrorCode)> {
+        let topic = |number| CreatableTopic {
+            name: format!("t{number}").into(),
+            num_partitions: 100,
+            replication_factor: 1,
+            ..Default::default()
+        };
+        let request =
+            CreateTopicsRequest { topics: numbers.map(topic).collect(), validate_only: true, ..Default::default() };
+        let bytes = self.ask(id, ApiKey::CreateTopics, version, &request);
+        let (correlation_id, response) = decode_response::<CreateTopicsRequest<'_>>(&bytes, version).unwrap();
+        assert_eq!(correlation_id, 7);
+        response.topics.iter().map(|topic| (topic.name.to_string(), ErrorCode::from_i16(topic.error_code))).collect()
+    }
+}
+
+#[test]
+fn the_rules_for_a_whole_request_hold_across_its_parts() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    for (id, version) in [(1, 2), (2, 7), (3, 5)] {
+        let mut results = cluster.try_topics(id, version, (0..40).chain([1]));
+        assert_eq!(results.len(), 40);
+        results.retain(|(_, code)| *code != ErrorCode::None);
+        assert_eq!(results, [("t1".to_owned(), ErrorCode::InvalidRequest)]);
+        assert!(cluster.try_topics(id, version, 0..101).iter().all(|(_, code)| *code == ErrorCode::PolicyViolation));
+    }
+}
+
+#[test]
+fn a_request_that_loses_the_quorum_half_way_reports_which_parts_took_effect() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let config = AlterableConfig {
+        name: "share.auto.offset.reset".into(),
+        value: Some("earliest".into()),
+        ..Default::default()
+    };
+    let resource = |number| AlterConfigsResource {
+        resource_type: protocol::enums::config_resource_type::GROUP,
+        resource_name: format!("g{number}").into(),
+        configs: vec![config.clone()],
+        ..Default::default()
+    };
+    let request =
+        IncrementalAlterConfigsRequest { resources: (0..2_000).map(resource).collect(), ..Default::default() };
+    let codes = |bytes: &[u8]| {
+        let (_, response) = decode_response::<IncrementalAlterConfigsRequest<'_>>(bytes, 1).unwrap();
+        assert!(
+            response
+                .responses
+                .iter()
+                .map(|of| &of.resource_name)
+                .eq(request.resources.iter().map(|of| &of.resource_name))
+        );
+        let mut codes: Vec<_> = response.responses.iter().map(|of| ErrorCode::from_i16(of.error_code)).collect();
+        codes.dedup();
+        codes
+    };
+    let conn = cluster.send(1, ApiKey::IncrementalAlterConfigs, 1, &request);
+    (0..4).for_each(|_| cluster.run(5));
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.run(31_000);
+    let bytes = cluster.answers.get_mut(&conn).and_then(VecDeque::pop_front).unwrap();
+    assert!(matches!(codes(&bytes)[..], [ErrorCode::None, .., ErrorCode::RequestTimedOut]), "{:?}", codes(&bytes));
+    [2, 3].into_iter().for_each(|id| cluster.start(id));
+    assert_eq!(codes(&cluster.ask(1, ApiKey::IncrementalAlterConfigs, 1, &request)), [ErrorCode::None]);
+}
