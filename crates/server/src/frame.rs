@@ -2,7 +2,7 @@
 //!
 //! A connection owns no memory between frames: the loop reads into a shared buffer and delivers complete frames in
 //! place. The reader keeps only an incomplete frame, in a buffer that grows with the bytes received and takes the
-//! announced length only with a reservation, or for a response. A queued write may keep either buffer after the delivery.
+//! announced length only for a response. A queued write may keep either buffer after the delivery.
 
 use std::cmp::min;
 use std::ops::Range;
@@ -14,6 +14,8 @@ use storage::Payload;
 
 /// The minimum size of a reader's own buffer once a frame needs a second read. A reader may always have this much.
 pub const GROWTH_BYTES_MIN: usize = 4096;
+/// The thread's other connections wait while it maps and clears this much.
+const GROWTH_BYTES_MAX: usize = 2 << 20;
 /// Buffers between 64 KiB and 2 MiB are reused, because their pages are already mapped.
 const SPARE_BYTES_MIN: usize = 64 * 1024;
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -230,15 +232,18 @@ impl FrameReader {
         if self.filled < self.own.len() {
             return Room::Own;
         }
-        // Each further step would leave a freed buffer behind, which the allocator keeps for a while.
-        let step = if has_reservation { self.limit.0 + 4 } else { (2 * self.filled).max(GROWTH_BYTES_MIN) };
-        let mut len = min(wanted, step).max(self.filled + 1);
+        let step = if has_reservation { GROWTH_BYTES_MAX } else { self.filled.min(GROWTH_BYTES_MAX) };
+        let mut len = min(wanted, (self.filled + step).max(GROWTH_BYTES_MIN)).max(self.filled + 1);
         if self.has_responses && wanted <= RESPONSE_STEP_BYTES && budget.has_room(2 * wanted) {
             // A rounded size also fits the next responses.
             len = len.max(if wanted < SPARE_BYTES_MAX { wanted.next_power_of_two() } else { wanted });
         }
         if len > GROWTH_BYTES_MIN && !has_reservation && !budget.has_room(len - self.own.len()) {
             return Room::Exhausted;
+        }
+        // The rest of a large frame is only address space until its bytes arrive, and no later step copies it.
+        if len > SPARE_BYTES_MAX && len < wanted {
+            self.own.reserve_exact(wanted.min(self.limit.0 + 4).saturating_sub(self.own.len()));
         }
         self.own = budget.grow(std::mem::take(&mut self.own), self.filled, len);
         Room::Own

@@ -6,6 +6,7 @@
 // The print macros panic on a closed pipe or a full disk, and `say!` and `complain!` do not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod allocator;
 mod completions;
 mod container;
 mod demo;
@@ -29,7 +30,7 @@ use tools::profile::Environment;
 use tools::terminal::Terminal;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     // This sets environment variables, so it must run before any other thread starts.

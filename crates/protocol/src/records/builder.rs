@@ -42,12 +42,13 @@ pub struct BatchBuilder {
     base_timestamp: i64,
     max_timestamp: i64,
     count: i32,
-    body: Writer,
+    /// Room for the header, and then the uncompressed records.
+    batch: Writer,
 }
 
 impl BatchBuilder {
     pub fn new(spec: BatchSpec) -> Self {
-        Self { spec, base_timestamp: -1, max_timestamp: -1, count: 0, body: Writer::new() }
+        Self { spec, base_timestamp: -1, max_timestamp: -1, count: 0, batch: Writer::reuse(vec![0; HEADER_LEN]) }
     }
 
     pub fn count(&self) -> i32 {
@@ -56,7 +57,7 @@ impl BatchBuilder {
 
     /// Size so far, before compression.
     pub fn size(&self) -> usize {
-        HEADER_LEN + self.body.len()
+        self.batch.len()
     }
 
     pub fn append(
@@ -66,43 +67,51 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&[u8], Option<&[u8]>)],
     ) {
-        let mut tail = Writer::new();
-        sized(&mut tail, key);
-        sized(&mut tail, value);
-        tail.varint(headers.len() as i32);
+        let of_headers = headers.iter().map(|(key, value)| sized_len(Some(key)) + sized_len(*value));
+        let len = sized_len(key) + sized_len(value) + varint_len(headers.len() as i64) + of_headers.sum::<usize>();
+        self.begin_record(timestamp, len);
+        sized(&mut self.batch, key);
+        sized(&mut self.batch, value);
+        self.batch.varint(headers.len() as i32);
         for (key, value) in headers {
-            sized(&mut tail, Some(key));
-            sized(&mut tail, *value);
+            sized(&mut self.batch, Some(key));
+            sized(&mut self.batch, *value);
         }
-        self.append_encoded(timestamp, &tail.finish_inline().expect("plain bytes fit"));
     }
 
     /// `tail` is the record's encoded key, value and headers.
     pub(super) fn append_encoded(&mut self, timestamp: i64, tail: &[u8]) {
+        self.begin_record(timestamp, tail.len());
+        self.batch.raw(tail);
+    }
+
+    fn begin_record(&mut self, timestamp: i64, tail_len: usize) {
         if self.count == 0 {
             self.base_timestamp = timestamp;
         }
         self.max_timestamp = self.max_timestamp.max(timestamp);
         // Producers may send any timestamp, so the delta wraps. Readers wrap in the same way.
         let delta = timestamp.wrapping_sub(self.base_timestamp);
-        self.body.varint((1 + varint_len(delta) + varint_len(self.count.into()) + tail.len()) as i32);
-        self.body.i8(0);
-        self.body.varlong(delta);
-        self.body.varint(self.count);
-        self.body.raw(tail);
+        self.batch.varint((1 + varint_len(delta) + varint_len(self.count.into()) + tail_len) as i32);
+        self.batch.i8(0);
+        self.batch.varlong(delta);
+        self.batch.varint(self.count);
         self.count += 1;
     }
 
     /// Returns the encoded batch. It must contain at least one record.
     pub fn build(self) -> Vec<u8> {
         assert!(self.count > 0, "a batch holds at least one record");
-        let body = self.body.finish_inline().expect("plain bytes fit");
-        let mut out = Vec::with_capacity(HEADER_LEN + body.len());
-        let spec = self.spec;
-        let mut header = BatchHeader {
+        let (mut out, spec) = (self.batch.finish_inline().expect("plain bytes fit"), self.spec);
+        if spec.compression != Compression::None {
+            let plain = std::mem::replace(&mut out, vec![0; HEADER_LEN]);
+            compression::compress(spec.compression, spec.level, &plain[HEADER_LEN..], &mut out)
+                .expect("writing to memory");
+        }
+        let header = BatchHeader {
             magic: MAGIC,
             base_offset: spec.base_offset,
-            batch_length: 0,
+            batch_length: (out.len() - LOG_OVERHEAD) as i32,
             partition_leader_epoch: spec.partition_leader_epoch,
             crc: 0,
             attributes: attributes(spec.compression, TimestampType::CreateTime, spec.transactional, spec.control),
@@ -114,10 +123,9 @@ impl BatchBuilder {
             base_sequence: spec.base_sequence,
             records_count: self.count,
         };
-        header.write(&mut out);
-        compression::compress(spec.compression, spec.level, &body, &mut out).expect("writing to memory");
-        header.batch_length = (out.len() - LOG_OVERHEAD) as i32;
-        out[8..12].copy_from_slice(&header.batch_length.to_be_bytes());
+        let mut start = Vec::with_capacity(HEADER_LEN);
+        header.write(&mut start);
+        out[..HEADER_LEN].copy_from_slice(&start);
         let crc = crc32c(&out[ATTRIBUTES_AT..]);
         out[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
         out
@@ -127,6 +135,10 @@ impl BatchBuilder {
 /// The length of a zigzag varint or varlong.
 fn varint_len(value: i64) -> usize {
     (((value << 1) ^ (value >> 63)) as u64 | 1).ilog2() as usize / 7 + 1
+}
+
+fn sized_len(bytes: Option<&[u8]>) -> usize {
+    bytes.map_or(1, |bytes| varint_len(bytes.len() as i64) + bytes.len())
 }
 
 pub(super) fn sized(w: &mut Writer, bytes: Option<&[u8]>) {
