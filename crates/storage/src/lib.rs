@@ -26,6 +26,7 @@ mod log_dir;
 mod lost_end;
 pub mod mem;
 mod new_logs;
+mod paths;
 mod payload;
 pub mod placeholder;
 mod producers;

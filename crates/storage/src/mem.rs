@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{DirEntry, Disk, DiskFile, FileRef, OpenMode};
 use crate::disposal::Permit;
+use crate::paths::is_within;
 use contents::Contents;
 
 type File = Arc<Mutex<Contents>>;
@@ -63,7 +64,7 @@ impl Tree {
         dir: &'a Path,
     ) -> impl Iterator<Item = (&'a PathBuf, &'a File)> {
         let below = files.range::<Path, _>((Bound::Excluded(dir), Bound::Unbounded));
-        below.take_while(move |(path, _)| path.starts_with(dir)).filter(move |(path, _)| path.parent() == Some(dir))
+        below.take_while(move |(path, _)| is_within(path, dir)).filter(move |(path, _)| is_child(path, dir))
     }
 
     fn is_unreachable(&self, path: &Path) -> bool {
@@ -124,6 +125,10 @@ impl Drop for MemLock {
     fn drop(&mut self) {
         self.tree.lock().expect("not poisoned").locks.remove(&self.path);
     }
+}
+
+fn is_child(path: &Path, dir: &Path) -> bool {
+    path.parent().is_some_and(|parent| parent.as_os_str() == dir.as_os_str() || parent == dir)
 }
 
 fn not_found(path: &Path) -> io::Error {
@@ -343,13 +348,13 @@ impl MemDisk {
 
     fn used(&self, below: &Path) -> u64 {
         let tree = self.tree();
-        let files = tree.files.iter().filter(|(path, _)| path.starts_with(below));
+        let files = tree.files.iter().filter(|(path, _)| is_within(path, below));
         files.map(|(_, c)| c.lock().expect("not poisoned").data.len() as u64).sum()
     }
 
     fn check(&self, path: &Path, op: Op) -> io::Result<()> {
         let mut tree = self.tree();
-        if matches!(op, Op::Write | Op::Open) && !path.starts_with(MEMORY) {
+        if matches!(op, Op::Write | Op::Open) && !is_within(path, Path::new(MEMORY)) {
             tree.record_blocking("access to", path);
         }
         if let (Op::Write | Op::Sync, Some((left, error))) = (op, &mut tree.writes_left) {
@@ -426,7 +431,7 @@ impl Disk for MemDisk {
             });
         }
         for dir in &tree.dirs {
-            if dir.parent() == Some(path) {
+            if is_child(dir, path) {
                 out.push(DirEntry {
                     name: dir.file_name().unwrap_or_default().to_string_lossy().into(),
                     is_dir: !tree.is_unreachable(dir),

@@ -10,6 +10,7 @@ use crate::checkpoint::is_full;
 use crate::disk::{Disk, DiskRef, NameFilter};
 use crate::disposal::Permit;
 use crate::log::StorageError;
+use crate::paths::is_within;
 use crate::writes::{SegmentFile, WriteQueue};
 
 /// The limit of changes for one run of a worker, because other work waits for that worker.
@@ -53,7 +54,7 @@ pub(super) enum Change {
 impl Change {
     /// Whether the change affects what a path refers to.
     fn affects(&self, path: &Path) -> bool {
-        let is_related = |changed: &Path| path.starts_with(changed) || changed.starts_with(path);
+        let is_related = |changed: &Path| is_within(path, changed) || is_within(changed, path);
         match self {
             Change::Rename { from, to, .. } => is_related(from) || is_related(to),
             Change::RemoveFile(changed, _) | Change::RemoveDir(changed, _) | Change::Replace { path: changed, .. } => {
@@ -295,11 +296,15 @@ impl Lane {
     }
 
     pub(super) fn settle_all(&self, is_due: &dyn Fn(&Change) -> bool) -> io::Result<()> {
+        // The node needs the lock to add a change, so each search begins where the last one's result should be by now.
+        let mut number: u64 = 0;
         while self.has_changes.load(Ordering::Acquire) {
             let state = self.state();
-            let mut all = state.waiting.iter().chain(state.running.as_deref());
-            if !all.any(is_due) {
-                break;
+            let near = (number.saturating_sub(state.started) as usize + 1).min(state.waiting.len());
+            match (0..near).rev().chain(near..state.waiting.len()).find(|at| is_due(&state.waiting[*at])) {
+                Some(at) => number = state.started + at as u64,
+                None if state.running.as_deref().is_some_and(is_due) => {}
+                None => break,
             }
             match self.run_next(state) {
                 Some((change, done)) if is_due(&change) => done?,
@@ -332,7 +337,7 @@ fn current_name(state: &State, path: &Path) -> Option<PathBuf> {
     let mut name = path.to_owned();
     for change in state.waiting.iter().rev() {
         match change {
-            Change::Rename { from, to, .. } if name.starts_with(to) => {
+            Change::Rename { from, to, .. } if is_within(&name, to) => {
                 let inner = name.strip_prefix(to).ok()?;
                 name = if inner.as_os_str().is_empty() { from.clone() } else { from.join(inner) };
             }
