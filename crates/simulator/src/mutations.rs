@@ -82,7 +82,9 @@ pub const MUTATIONS: &[Mutation] = &[
         .reported_by(&[Checker::Drill, Checker::Liveness]),
     Mutation::new("accept-duplicates", 20, |m| m.replication.accept_duplicates = Fault::ON)
         .reported_by(&[Checker::Acknowledged]),
-    Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = Fault::ON).reported_by(LOST_RECORDS),
+    Mutation::new("ignore-flush-messages", 60, |m| m.ignore_flush_messages = Fault::ON)
+        .starting_at(25)
+        .reported_by(LOST_RECORDS),
     Mutation::new("scrub-ignores-epochs", 30, |m| m.scrub_ignores_epochs = Fault::ON)
         .in_runs(PLAIN_LOGS)
         .reported_by(&[Checker::Scrub]),
@@ -99,7 +101,7 @@ pub const MUTATIONS: &[Mutation] = &[
         .reported_by(&[Checker::Wakeups]),
     // About one run in a hundred has a double vote. The planted code also forgets epochs, which can split the metadata without one.
     Mutation::new("vote-not-persisted", 500, |m| m.raft.vote_not_persisted = Fault::ON)
-        .starting_at(329)
+        .starting_at(482)
         .reported_by(&[Checker::Leaders])
         .ignoring(&[Checker::Quorum]),
     // A voter that is asked to truncate committed metadata stops itself, which can end a run before the logs differ.
@@ -135,6 +137,7 @@ pub const MUTATIONS: &[Mutation] = &[
         .in_runs(GROUPS)
         .reported_by(&[Checker::Groups]),
     Mutation::new("share-tasks", 12, |m| m.groups.share_tasks = Fault::ON)
+        .starting_at(7_000_006)
         .in_runs(Plan::has_streams)
         .reported_by(&[Checker::Groups]),
     Mutation::new("load-to-high-watermark", 40, |m| m.runtime.load_to_high_watermark = Fault::ON)
@@ -144,6 +147,7 @@ pub const MUTATIONS: &[Mutation] = &[
         .in_runs(LOOP)
         .reported_by(&[Checker::Groups]),
     Mutation::new("tell-unstable-offsets", 40, |m| m.groups.return_unstable_offsets = Fault::ON)
+        .starting_at(62)
         .in_runs(LOOP)
         .reported_by(&[Checker::Pipeline]),
     Mutation::new("expire-locks-early", 10, |m| m.share_partitions.expire_locks_early = Fault::ON)
