@@ -151,6 +151,8 @@ fn of_plain_produce(version: i16, body: &[u8], elements_max: usize) -> Option<Re
 fn has_only_numbers(kind: Kind) -> bool {
     let is_number = |kind| matches!(kind, Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64);
     match kind {
+        // A struct of several lists, such as a copartition group, costs as much as one with names.
+        Kind::Struct(fields) if fields.iter().filter(|field| field.is_array).count() > 1 => false,
         Kind::Struct(fields) => fields.iter().all(|field| is_number(field.kind)),
         kind => is_number(kind),
     }

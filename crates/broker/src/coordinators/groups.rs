@@ -214,10 +214,12 @@ impl Coordinators {
                 sender.may_operate = sender.may_operate && self.has_share_room(sender.key);
                 must_wait = self.must_wait(sender);
             }
+            let shard = self.groups.runtime.peek(partition);
             let code = if must_wait {
                 ErrorCode::CoordinatorLoadInProgress
+            } else if shard.is_some_and(|shard| shard.lacks_group(&name)) {
+                ErrorCode::GroupIdNotFound
             } else {
-                let shard = self.groups.runtime.peek(partition);
                 let change = shard.and_then(|shard| OffsetChange::of_group_deletion(&name, shard, &by));
                 let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)), change };
                 match self.groups.runtime.call(partition, waiting) {

@@ -96,6 +96,11 @@ impl GroupShard {
         matches!(self.cx.writes_of(id).next_back(), Some((_, OnCommit::DeleteGroup { .. })))
     }
 
+    /// Whether the group does not exist, and no uncommitted write could change that.
+    pub fn lacks_group(&self, id: &str) -> bool {
+        !self.has_group(id) && self.cx.writes_of(id).next().is_none()
+    }
+
     /// Handles one group of a DeleteGroups request. The group must be empty.
     pub fn delete(&mut self, id: &str, cluster: &dyn ClusterView, token: Token) {
         let is_under_way = self.is_deleting(id);

@@ -1,6 +1,6 @@
 //! Checks a StreamsGroupHeartbeat before it changes anything, and extracts what the member reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
@@ -149,9 +149,10 @@ fn validate_structure(topology: &Topology) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn has_duplicates<T: Ord>(mut items: impl Iterator<Item = T>) -> bool {
-    let mut distinct = BTreeSet::new();
-    !items.all(|item| distinct.insert(item))
+fn has_duplicates<T: Ord>(items: impl Iterator<Item = T>) -> bool {
+    let mut items: Vec<T> = items.collect();
+    items.sort();
+    items.windows(2).any(|pair| pair[0] == pair[1])
 }
 
 /// The state that a validated heartbeat reports.
