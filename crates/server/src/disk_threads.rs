@@ -11,8 +11,8 @@ use broker::{Job, Output, WorkId};
 use parking_lot::{Condvar, Mutex};
 use storage::FlushWork;
 
-use crate::workers::{JobResult, Results};
-use crate::{clock, logging};
+use crate::workers::{BACKGROUND_NICE, JobResult, Results};
+use crate::{clock, logging, platform};
 
 /// Disks handle a few concurrent operations of one kind well, and more threads would only wait for each other.
 const THREADS_MAX: usize = 4;
@@ -116,7 +116,14 @@ impl DiskThreads {
         }
         let own = self.clone();
         let thread = thread::Builder::new().name(format!("{name}-{index}-{}", state.threads));
-        match thread.spawn(move || own.serve(index, pool_of(&own.disks[index]))) {
+        let serve = move || {
+            // Creating or deleting thousands of logs keeps all flushers on a processor, which the requests need too.
+            if name == "flusher" {
+                platform::lower_thread_priority(BACKGROUND_NICE);
+            }
+            own.serve(index, pool_of(&own.disks[index]))
+        };
+        match thread.spawn(serve) {
             Ok(_) => state.threads += 1,
             Err(error) if state.threads == 0 => {
                 logging::end(&format!("the node cannot start a {name} thread: {error}"))

@@ -7,13 +7,16 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use metadata::controller::{RECORDS_MAX_PER_OPERATION, requested_partitions};
+use metadata::image::Topic;
 use metadata::mirror::{Command, Wire};
 use protocol::api::ApiKey;
 use protocol::codec::{Message, encode_all};
 use protocol::header::decode_response;
 use protocol::messages::*;
 use protocol::wire::{Str, Uuid, Writer};
+use security::acl::{Operation, ResourceType};
 
+use crate::authorization::Rights;
 use crate::gateway::{Context, Head, ListSlice, ReplyTo};
 use crate::world::World;
 
@@ -33,7 +36,11 @@ impl Parts {
     /// Returns `None` if the controller gets the request in one piece. That includes those that it has to refuse as a whole.
     pub fn of(cx: &Context, frame: &[u8], world: &World<'_>) -> Option<Parts> {
         let (header, body) = frame.split_at(Head::parse(frame).ok()?.body_at);
-        let partitions = |name: &str| world.image.topic(name).map_or(0, |topic| topic.partitions.len());
+        // The order of the results shows where a part ends, so a hidden topic weighs as much as one that does not exist.
+        let rights = Rights::of_request(Some(world.image), world.config, cx);
+        let is_visible = |topic: &&Topic| rights.may_quietly(Operation::Describe, ResourceType::Topic, &topic.name);
+        let size = |topic: Option<&Topic>| topic.filter(is_visible).map_or(0, |topic| topic.partitions.len());
+        let partitions = |name: &str| size(world.image.topic(name));
         // `$describe` returns an item's identity and weight.
         macro_rules! divide {
             ($request:ident.$list:ident, $describe:expr) => {{
@@ -69,7 +76,7 @@ impl Parts {
                 let mut request: DeleteTopicsRequest<'_> = cx.decode(body).ok()?;
                 let weight = |name: &Option<Str<'_>>, id: Uuid| match name {
                     Some(name) => partitions(name),
-                    None => world.image.topics.get(&id).map_or(0, |topic| topic.partitions.len()),
+                    None => size(world.image.topics.get(&id)),
                 };
                 match request.topics.is_empty() {
                     true => divide!(request.topic_names, |name| (name.clone(), partitions(name))),

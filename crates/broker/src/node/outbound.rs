@@ -4,6 +4,7 @@
 //! other, so that there is one path.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
@@ -135,7 +136,7 @@ impl Node {
         } else if self.controller.is_active() {
             let (request, client) = (forward.request.clone(), forward.client.clone());
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
-            if let Err(error) = self.dispatch_own(pending, Some(&client), &request, now) {
+            if let Err(error) = self.dispatch_own(pending, Some(&client), Payload::from(&request), now) {
                 self.forwarder.release(charge);
                 self.finish(to, Err(error));
             }
@@ -183,8 +184,9 @@ impl Node {
 
     fn send_to_self(&mut self, pending: Pending, request: Outgoing, now: Now) {
         let key = request.key;
-        let (_, frame) = request.newest(&self.config.node_id.to_string());
-        let request = frame.get(4..).expect("a frame begins with its length");
+        // A worker or a queued write keeps a shared frame without copying it.
+        let frame = Arc::new(request.newest(&self.config.node_id.to_string()).1);
+        let request = Payload::shared(&frame).slice(4..frame.len());
         if let Err(error) = self.dispatch_own(pending, None, request, now) {
             unreachable!("this node cannot read its own {}: {error}", key.name());
         }
@@ -195,20 +197,19 @@ impl Node {
         &mut self,
         pending: Pending,
         client: Option<&Client>,
-        frame: &[u8],
+        frame: Payload<'_>,
         now: Now,
     ) -> Result<(), DecodeError> {
-        let (id, head) = (LocalId(self.loopback.next), Head::parse(frame)?);
+        let (id, head) = (LocalId(self.loopback.next), Head::parse(&frame)?);
         self.loopback.next += 1;
         self.loopback.pending.insert(id, (pending, head.key, head.version));
-        let mut cx = self.gateway.for_controller(Destination::Local(id), client, &head, frame);
+        let mut cx = self.gateway.for_controller(Destination::Local(id), client, &head, &frame);
         // A node fetches a topic from itself, and never the metadata log.
         if head.key == ApiKey::Fetch && client.is_none() {
             cx.kind = ListenerKind::Broker;
         }
-        let reply = self
-            .dispatch(&cx, frame.into(), head.body_at, now)
-            .inspect_err(|_| drop(self.loopback.pending.remove(&id)))?;
+        let reply =
+            self.dispatch(&cx, frame, head.body_at, now).inspect_err(|_| drop(self.loopback.pending.remove(&id)))?;
         self.reply(cx.reply, reply);
         Ok(())
     }
@@ -368,7 +369,8 @@ impl Node {
         let request = frame.get(4..).expect("a frame begins with its length");
         if self.controller.is_active() {
             let pending = Pending::Controller(purpose(false));
-            self.dispatch_own(pending, Some(&client), request, now).expect("this node can read its own CreateTopics");
+            self.dispatch_own(pending, Some(&client), request.into(), now)
+                .expect("this node can read its own CreateTopics");
         } else {
             self.send_to_controller(purpose(true), Outgoing::new(client.envelope(request.to_vec())), now);
         }

@@ -189,3 +189,19 @@ fn a_stall_of_the_controller_does_not_use_up_the_wait_for_the_brokers() {
     cluster.run(100);
     assert_eq!(cluster.answers[&conn].len(), 1);
 }
+
+#[test]
+fn the_parts_of_a_large_deletion_do_not_reveal_a_hidden_topic() {
+    let mut cluster = unlocked(1);
+    for acl in [closing("t"), closing("absent"), denying(Operation::Delete, ResourceType::Cluster, "kafka-cluster")] {
+        cluster.ask(1, ApiKey::CreateAcls, 3, &acl);
+    }
+    let [existing, absent] = ["t", "absent"].map(|name| {
+        let topic_names =
+            [name.into()].into_iter().chain((0..600).map(|number| format!("other{number}").into())).collect();
+        let bytes = cluster.ask(1, ApiKey::DeleteTopics, 5, &DeleteTopicsRequest { topic_names, ..Default::default() });
+        let (_, response) = decode_response::<DeleteTopicsRequest<'_>>(&bytes, 5).expect("decodes");
+        response.responses.iter().position(|result| result.name.as_deref() == Some(name)).expect("it has a result")
+    });
+    assert_eq!(existing, absent);
+}
