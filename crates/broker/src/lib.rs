@@ -45,7 +45,7 @@ pub use gateway::{
 pub use limits::{ClientKey, Limit, MemoryBudget, MemoryShare};
 pub use links::{Purpose as LinkPurpose, QuorumChannel};
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
-pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError};
+pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError, check_metadata_location};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{

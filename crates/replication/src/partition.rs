@@ -98,8 +98,8 @@ pub struct Partition {
     append_time_ms: i64,
     /// Remote storage has the offsets from the local start to this one. It is `None` until that is known.
     pub(crate) copied_end: Option<Offset>,
-    /// The log has records whose copy in remote storage is missing or damaged. The other replicas may have deleted theirs.
-    pub has_lost_remote_copy: bool,
+    /// The log has records whose copy in remote storage is missing, damaged or out of reach. The other replicas may have deleted theirs.
+    pub may_have_last_copy: bool,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
@@ -138,7 +138,7 @@ impl Partition {
             leader_log_start: LeaderStart::requested(Offset::NONE),
             append_time_ms: -1,
             copied_end: None,
-            has_lost_remote_copy: false,
+            may_have_last_copy: false,
             blank_epoch: LeaderEpoch(0),
             state,
             role: Role::Idle,

@@ -181,13 +181,21 @@ fn check(args: &Args, config: &NodeConfig, warnings: &[impl std::fmt::Display]) 
     warnings.iter().for_each(|warning| warn(warning));
     secured.check_for_operator(config)?.iter().for_each(|warning| warn(warning));
     let endpoints = Endpoints::find(args.http_listen, &config.zwirn_http_listen, &|name| std::env::var(name).ok());
-    match endpoints.and_then(|endpoints| start_check::check_ports(config, &endpoints)) {
-        // `--check` may run on another machine, which resolves other names and lacks the directories.
-        Err(why) if args.is_strict => warn(&why),
-        result => result?,
+    for result in [
+        endpoints.and_then(|endpoints| start_check::check_ports(config, &endpoints)),
+        stores::open(config, 0).map(drop),
+        args.audit_log.as_deref().map_or(Ok(()), start_check::check_audit_log),
+        logging::initial_filter(args.log_level.as_deref()).map(drop),
+        Placement::from_env().map(drop),
+    ] {
+        match result {
+            // `--check` may run on another machine, which resolves other names and lacks the directories.
+            Err(why) if args.is_strict => warn(&why),
+            result => result?,
+        }
     }
     if !args.is_strict {
-        start_check::check_directories(config)?;
+        start_check::check_directories(config)?.iter().for_each(|warning| warn(warning));
     }
     say(&format!("{}: valid for node {}", args.file, config.node_id));
     Ok(())

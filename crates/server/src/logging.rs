@@ -36,13 +36,18 @@ pub enum LogFormat {
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// `level` is a filter in the syntax of `ZWIRN_LOG`, for example `info` or `warn,raft=debug`. If neither is set,
-/// Kafka's log4j settings apply. With `audit`, the authorizer's lines go only to that file. Returns the levels for the
-/// node's loggers.
-pub fn init(format: LogFormat, level: Option<&str>, audit: Option<&Path>) -> Result<Vec<PartLevel>, String> {
+/// Kafka's log4j settings apply, and are returned too.
+pub fn initial_filter(level: Option<&str>) -> Result<(Targets, Option<log4j::LevelSettings>), String> {
     let text = level.map(str::to_owned).or_else(|| std::env::var("ZWIRN_LOG").ok()).filter(|text| !text.is_empty());
     let kafkas = if text.is_none() { log4j::wanted(&|name| std::env::var(name).ok()) } else { None };
     let text = text.or_else(|| kafkas.as_ref().map(log4j::filter)).unwrap_or_else(|| "info".to_owned());
     let filter: Targets = text.parse().map_err(|error| format!("log level {text}: {error}"))?;
+    Ok((filter, kafkas))
+}
+
+/// With `audit`, the authorizer's lines go only to that file. Returns the levels for the node's loggers.
+pub fn init(format: LogFormat, level: Option<&str>, audit: Option<&Path>) -> Result<Vec<PartLevel>, String> {
+    let (filter, kafkas) = initial_filter(level)?;
     // As in Kafka's log4j2.yaml, a verbose root level does not turn on the request log.
     let quiet = Targets::new().with_target(REQUEST_LOGGER, Level::WARN).with_default(LevelFilter::OFF);
     let filter = quiet.with_targets(filter.iter()).with_default(filter.default_level().unwrap_or(LevelFilter::OFF));

@@ -2,12 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use metadata::config::NodeConfig;
+use rustix::fs::Access;
+use rustix::io::Errno;
 use storage::MetaProperties;
 use storage::real::RealDisk;
 
 use crate::endpoints::Endpoints;
+
+/// Fails if the process can neither append to the file nor create it.
+pub fn check_audit_log(path: &Path) -> Result<(), String> {
+    let result = match rustix::fs::access(path, Access::WRITE_OK) {
+        _ if path.is_dir() => Err(Errno::ISDIR),
+        Err(Errno::NOENT) => rustix::fs::access(path.with_file_name("."), Access::WRITE_OK),
+        result => result,
+    };
+    result.map_err(|error| format!("--audit-log {}: {error}", path.display()))
+}
 
 /// Fails if an HTTP address has the port of another one, or of one of the node's listeners.
 pub fn check_ports(config: &NodeConfig, endpoints: &Endpoints) -> Result<(), String> {
@@ -35,8 +48,11 @@ pub fn check_ports(config: &NodeConfig, endpoints: &Endpoints) -> Result<(), Str
 }
 
 /// Fails if the metadata directory is not formatted, if no log directory exists, or if one is a copy or belongs to another node or
-/// cluster. The start takes any other unusable directory offline.
-pub fn check_directories(config: &NodeConfig) -> Result<(), String> {
+/// cluster. Returns warnings about the other unusable directories.
+pub fn check_directories(config: &NodeConfig) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::from_iter(
+        broker::check_metadata_location(config, &RealDisk::default()).map_err(|error| error.to_string())?,
+    );
     let dir = &config.metadata_log_dir;
     let own = MetaProperties::read(&RealDisk::default(), dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let own = own
@@ -47,7 +63,23 @@ pub fn check_directories(config: &NodeConfig) -> Result<(), String> {
     }
     let mut ids = BTreeMap::new();
     for dir in log_dirs.iter().filter(|other| *other != dir).chain([dir]) {
-        let Ok(Some(meta)) = MetaProperties::read(&RealDisk::default(), dir) else { continue };
+        let meta = match MetaProperties::read(&RealDisk::default(), dir) {
+            Ok(Some(meta)) => meta,
+            Ok(None) if dir.is_dir() => {
+                warnings.push(format!(
+                    "{} is not formatted, and will count as a new disk; check that it is mounted",
+                    dir.display()
+                ));
+                continue;
+            }
+            _ => {
+                warnings.push(format!(
+                    "{} has no readable meta.properties, so its replicas will be offline",
+                    dir.display()
+                ));
+                continue;
+            }
+        };
         if meta.node_id != Some(config.node_id) {
             return Err(format!("the meta.properties of {} does not have node.id={}", dir.display(), config.node_id));
         }
@@ -58,5 +90,5 @@ pub fn check_directories(config: &NodeConfig) -> Result<(), String> {
             return Err(format!("{} has the same directory.id as {}: it is a copy", dir.display(), other.display()));
         }
     }
-    Ok(())
+    Ok(warnings)
 }

@@ -80,6 +80,11 @@ impl TieredPartition {
         &mut self.remote
     }
 
+    /// Whether the copy of some local records is lost, or cannot be verified although the other replicas may have deleted theirs.
+    pub fn may_have_last_copy(&mut self, log: &Log) -> bool {
+        self.remote.has_lost_copy(log) || self.troubles().any(|(task, _)| task == Task::Verify)
+    }
+
     pub fn catalog(&self) -> &Catalog {
         self.remote.catalog()
     }

@@ -231,7 +231,7 @@ const RULES: &str = "
 
 `zwirn server FILE --check` and the first start of a formatted directory refuse settings that break the rules below, as
 Apache Kafka 4.3 and 4.4 do. A node that has run before starts with a warning, so that an upgrade does not stop it.
-`--check-start` tells whether the next start would accept the file and the identity of its directories. It reads no logs and
+`--check-start` tells whether the next start would accept the file, its keys and the identity of its directories. It reads no logs and
 binds no ports. A dynamic change must not add a contradiction.
 A value is taken literally, as in Java, so the check and the start warn about a trailing `# comment`, quotes, `~` or `$` in a path,
 and UTF-8.

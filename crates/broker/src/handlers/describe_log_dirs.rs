@@ -1,8 +1,9 @@
 //! DescribeLogDirs (KIP-113, KIP-827): the replicas and the disk usage of each of this broker's log directories.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-use metadata::planner::DEVICE_TAG;
+use metadata::planner::{DEVICE_TAG, STRAY_LOGS_TAG, UNCONFIRMED_TAG};
 use protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use protocol::wire::UnknownTags;
 
@@ -28,6 +29,14 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &
     for result in results.iter_mut().filter(|_| request.unknown_tags.contains(DEVICE_TAG)) {
         if let Some(device) = replicas.dirs().device_of(&result.log_dir) {
             result.unknown_tags = UnknownTags::one(DEVICE_TAG, &device.to_be_bytes());
+        }
+        let dir = Path::new(&*result.log_dir);
+        let flags = [
+            (UNCONFIRMED_TAG, replicas.dirs().is_unconfirmed(dir)),
+            (STRAY_LOGS_TAG, replicas.has_stray_records_in(dir)),
+        ];
+        for (tag, _) in flags.into_iter().filter(|(_, is_set)| *is_set) {
+            result.unknown_tags = std::mem::take(&mut result.unknown_tags).and(tag, &[]);
         }
     }
     Ok(call.respond(&DescribeLogDirsResponse { results, ..Default::default() }))

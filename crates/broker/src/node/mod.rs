@@ -112,7 +112,7 @@ use work::Tasks;
 
 pub use overflow::OVER_LIMIT;
 pub use recording::HostFault;
-pub use start::StartError;
+pub use start::{StartError, check_metadata_location};
 pub use thread::{Attempt, NodeThread};
 
 /// A node that still has work after this many rounds continues in the next turn, so that input is not starved.

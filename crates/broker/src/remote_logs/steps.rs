@@ -313,7 +313,7 @@ impl Steps {
             partition.log_mut().set_agreed_retention(AgreedRetention { cutoff_ms, bytes: total.bytes });
             let copied_end = entry.is_loaded.then(|| entry.state.remote().copied_end(partition.log()));
             partition.set_copied_end(copied_end);
-            partition.has_lost_remote_copy = entry.state.remote().has_lost_copy(partition.log());
+            partition.may_have_last_copy = entry.state.may_have_last_copy(partition.log());
         }
         let (is_janitor, catalog) = (self.is_janitor(key, entry, parts.metadata, world), entry.state.catalog());
         let may_have_work = (is_janitor || entry.is_orphan) && !entry.is_loaded || (is_janitor && !catalog.is_empty());

@@ -237,6 +237,10 @@ impl Replicas {
         self.table.get_mut(key).map(Replica::partition_and_config)
     }
 
+    pub fn has_stray_records_in(&self, dir: &std::path::Path) -> bool {
+        self.new.strays_with_records().any(|stray| stray.parent() == Some(dir))
+    }
+
     pub fn has_stray(&self, topic: &str) -> bool {
         self.new.strays().any(|stray| stray.topic == topic && stray.kind != storage::StrayKind::Outdated)
     }

@@ -484,7 +484,11 @@ fn a_share_group_finds_its_start_among_the_remote_records_and_gets_them() {
 }
 
 #[test]
-fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost() {
+fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost_or_out_of_reach() {
+    [FaultMode::Full, FaultMode::Unavailable].into_iter().for_each(reassign_last_copy);
+}
+
+fn reassign_last_copy(fault: FaultMode) {
     let (mut cluster, topic) = tiered(2, &[]);
     let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
     cluster.set("local.retention.bytes", "100000");
@@ -495,7 +499,7 @@ fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost() {
     cluster.set("local.retention.bytes", "1");
     cluster.await_local_start(topic, 16);
     cluster.store.remove(&cluster.remote_log(12));
-    cluster.store.set_fault(FaultMode::Full);
+    cluster.store.set_fault(fault);
     cluster.start(follower);
     cluster.run(5_000);
     cluster.reassign_tiered(leader, vec![leader]);

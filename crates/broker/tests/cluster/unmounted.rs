@@ -94,3 +94,35 @@ fn a_running_broker_writes_no_checkpoint_to_a_disk_that_is_mounted_late() {
     assert_eq!(disk.read(&Path::new("/more").join(file)).ok(), Some(starts));
     assert_eq!(cluster.log_dirs(id)["/more"].0, ErrorCode::KafkaStorageError);
 }
+
+#[test]
+fn tools_learn_of_a_mount_point_and_of_the_strays_on_the_returning_disk() {
+    use metadata::planner::{DEVICE_TAG, STRAY_LOGS_TAG, UNCONFIRMED_TAG};
+    let (mut cluster, _, id) = with_log_on_second_disk(1);
+    let flagged = |cluster: &mut Cluster| {
+        let request =
+            DescribeLogDirsRequest { topics: None, unknown_tags: protocol::wire::UnknownTags::one(DEVICE_TAG, &[]) };
+        let bytes = cluster.ask(id, ApiKey::DescribeLogDirs, 4, &request);
+        let dirs = decode_response::<DescribeLogDirsRequest<'_>>(&bytes, 4).unwrap().1.results;
+        [UNCONFIRMED_TAG, STRAY_LOGS_TAG].map(|tag| dirs.iter().filter(|dir| dir.unknown_tags.contains(tag)).count())
+    };
+    assert_eq!(flagged(&mut cluster), [0, 0]);
+    cluster.restart_changed(&[id], unmount);
+    assert_eq!(flagged(&mut cluster), [1, 0]);
+    cluster.restart_changed(&[id], |id, disk| {
+        mount(id, disk);
+        disk.rename(Path::new("/more/t-0"), Path::new("/more/t-1")).expect("it exists");
+    });
+    assert_eq!(flagged(&mut cluster), [0, 1]);
+}
+
+#[test]
+fn a_controller_does_not_start_empty_because_its_directories_have_changed_places() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    cluster.kill(1);
+    let (config, _) = NodeConfig::from_text(&properties(1, 1, &["/more", "/data"]), "test.properties", &[]).unwrap();
+    let disk = cluster.members[&1].disk.copy();
+    cluster.add(1, disk, config);
+    assert!(cluster.try_start(1).unwrap_err().to_string().contains("Set metadata.log.dir=/data"));
+}

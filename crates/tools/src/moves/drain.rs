@@ -84,7 +84,7 @@ impl Drain {
             let is_awaited = |p: &PartitionState| self.concerns(p) && p.is_reassigning() && p.leader.is_some();
             let awaited = layout.partitions.iter().filter(|p| is_awaited(p)).count();
             let (obstacles, is_idle) = (self.obstacles(layout, &plan), plan.moves.is_empty() && awaited == 0);
-            mover.print_plan(layout, &plan);
+            mover.print_plan(&survey, &plan);
             if !obstacles.is_empty() && (is_idle || !self.is_partial) {
                 let partial =
                     if is_idle { "" } else { "\nThe plan was not started. --partial moves the other partitions." };
@@ -107,29 +107,9 @@ impl Drain {
                 }
             }
             if is_idle {
-                if let Some(id) = self.leaving.difference(&survey.fully_listed).next()
-                    && !Visibility::ask(&mut mover.client).map_err(explain)?.has_all_topics
-                {
-                    return Err(format!(
-                        "Broker {id} cannot list all its replicas, and may have some of topics that this user cannot see. The tool needs \
-                         DESCRIBE on all topics."
-                    ));
-                }
-                let voters = mover
-                    .client
-                    .describe_quorum()
-                    .map(|quorum| quorum.voters.iter().map(|voter| NodeId(voter.id)).collect());
-                let voters: Option<Vec<NodeId>> = voters.ok();
-                for &id in &self.leaving {
-                    if let Some(warning) =
-                        retirement_warning(mover.client.with_short_timeouts(), id.0, layout.is_alive(id))
-                    {
-                        mover.terminal.error(warning);
-                    }
-                    mover.terminal.line(conclusion(layout, id, voters.as_deref()));
-                }
+                return self.conclude(mover, &survey);
             }
-            if is_idle || mover.is_dry_run {
+            if mover.is_dry_run {
                 return Ok(());
             }
             let brokers = ids(&self.leaving, " ");
@@ -140,6 +120,35 @@ impl Drain {
             survey = mover.surveyor.complete_survey(&mut mover.client)?;
         }
         Err("New replicas keep arriving on the brokers. Stop creating topics, and run the command again.".to_owned())
+    }
+
+    /// Says that the brokers have no replicas, and which records may still be on their disks.
+    fn conclude(&self, mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
+        let layout = &survey.layout;
+        if let Some(id) = self.leaving.difference(&survey.fully_listed).next()
+            && !Visibility::ask(&mut mover.client).map_err(explain)?.has_all_topics
+        {
+            return Err(format!(
+                "Broker {id} cannot list all its replicas, and may have some of topics that this user cannot see. The tool needs \
+                 DESCRIBE on all topics."
+            ));
+        }
+        let voters =
+            mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| NodeId(voter.id)).collect());
+        let voters: Option<Vec<NodeId>> = voters.ok();
+        for &id in &self.leaving {
+            if let Some(warning) = retirement_warning(mover.client.with_short_timeouts(), id.0, layout.is_alive(id)) {
+                mover.terminal.error(warning);
+            }
+            for (_, dir) in survey.dirs_with_strays.iter().filter(|(broker, _)| *broker == id) {
+                mover.terminal.error(format_args!(
+                    "Broker {id} has set logs aside as {dir}/*-stray, which a drain does not move. They may have the only copy of some \
+                     records, so check them before you wipe its disks."
+                ));
+            }
+            mover.terminal.line(conclusion(layout, id, voters.as_deref()));
+        }
+        Ok(())
     }
 
     /// Returns a line for each kind of partition that has to stay, with the remedy.

@@ -61,7 +61,7 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
     for round in 0..if running > 0 || heals { 2 } else { 1 } {
         let layout = &survey.layout;
         let plan = layout.rebalance();
-        mover.print_plan(layout, &plan);
+        mover.print_plan(&survey, &plan);
         let awaited = if round == 0 { running } else { 0 };
         if awaited > 0 {
             mover.terminal.line(format_args!("The rebalance also waits for {}.", counted(awaited, "running move")));

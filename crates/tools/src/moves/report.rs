@@ -25,7 +25,7 @@ pub fn remedy(obstacle: Obstacle, drained: &str) -> Option<String> {
     Some(match obstacle {
         Obstacle::Reassigning => return None,
         Obstacle::NoLeader => {
-            "no live replica has all records. Start a broker that has them. If all are lost, delete the topic, or \
+            "no live replica has all records. Start a broker that has them, with all its disks mounted. If all are lost, delete the topic, or \
                                accept a loss with an unclean election (`zwirn leader-election --help`)"
                 .to_owned()
         }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use metadata::planner::{BrokerState, DEVICE_TAG, DirSpace, Layout, PartitionState, Room};
+use metadata::planner::{
+    BrokerState, DEVICE_TAG, DirSpace, Layout, PartitionState, Room, STRAY_LOGS_TAG, UNCONFIRMED_TAG,
+};
 use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::DescribeLogDirsRequest;
@@ -31,6 +33,9 @@ pub struct Survey {
     pub zwirn_brokers: BTreeSet<NodeId>,
     /// The brokers that have listed the replicas of all their directories, including those of hidden topics.
     pub fully_listed: BTreeSet<NodeId>,
+    /// The directories that may be empty mount points. No room includes them, because a mount would hide their replicas.
+    pub unconfirmed_dirs: Vec<(NodeId, String)>,
+    pub dirs_with_strays: Vec<(NodeId, String)>,
     /// The brokers that are not fenced and did not answer.
     silent: BTreeSet<NodeId>,
 }
@@ -188,7 +193,11 @@ impl Surveyor {
                 dir.unknown_tags.get(DEVICE_TAG).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
             survey.zwirn_brokers.extend(device.map(|_| broker));
             let space = DirSpace { name: dir.log_dir.to_string(), free, total: dir.total_bytes.max(0) as u64, device };
-            spaces.extend((!dir.is_cordoned).then_some(space));
+            let flagged =
+                |tag| dir.unknown_tags.contains(tag).then(|| (broker, dir.log_dir.escape_debug().to_string()));
+            survey.unconfirmed_dirs.extend(flagged(UNCONFIRMED_TAG));
+            survey.dirs_with_strays.extend(flagged(STRAY_LOGS_TAG));
+            spaces.extend((!dir.is_cordoned && !dir.unknown_tags.contains(UNCONFIRMED_TAG)).then_some(space));
         }
         let (room, dirs) = Room::of_dirs(spaces, self.free_percent_min);
         survey.dirs.insert(broker, dirs);

@@ -98,6 +98,7 @@ impl Replicas {
         let is_news = self.service.was_published();
         offline_logs::release_offline_logs(
             &|name| is_news && delta.topics_deleted.iter().any(|(_, topic)| topic.name == name),
+            &mut self.new,
             &mut lifecycle_context!(self),
             world,
         );
@@ -259,8 +260,8 @@ impl Replicas {
         if let Some(future) = replica.future {
             self.delete_log(future.log, reason, delay_ms, world);
         }
-        if reason == Deletion::Reassigned && replica.partition.has_lost_remote_copy {
-            let (log, why) = (replica.partition.into_log(), "remote storage lacks an intact copy of its records");
+        if reason == Deletion::Reassigned && replica.partition.may_have_last_copy {
+            let (log, why) = (replica.partition.into_log(), "remote storage may lack an intact copy of its records");
             return removal::set_log_aside(log, StrayKind::Outdated, why, &mut self.new, &mut lifecycle_context!(self));
         }
         self.delete_log(replica.partition.into_log(), reason, delay_ms, world);

@@ -1,6 +1,6 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,6 +33,8 @@ pub(in crate::replicas) struct NewReplicas {
     strays: BTreeMap<PartitionKey, StrayLog>,
     /// The strays that have no topic id, by topic and partition.
     strays_without_id: BTreeMap<LogName, PathBuf>,
+    /// These include the strays that no adoption would open.
+    strays_with_records: BTreeSet<PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The own settings of the topic that was configured last, and the configuration that results from them.
@@ -58,7 +60,9 @@ impl NewReplicas {
     }
 
     pub fn forget_stray(&mut self, key: PartitionKey) {
-        self.strays.remove(&key);
+        if let Some(stray) = self.strays.remove(&key) {
+            self.strays_with_records.remove(&stray.path);
+        }
     }
 
     pub fn forget_config(&mut self) {
@@ -67,6 +71,7 @@ impl NewReplicas {
 
     pub fn note_stray(&mut self, stray: StrayLog, disk: &DiskRef) {
         let key = PartitionKey::new(stray.topic_id, stray.partition);
+        self.strays_with_records.extend((stray.bytes > 0).then(|| stray.path.clone()));
         if stray.topic_id == Uuid::ZERO {
             self.strays_without_id.extend((stray.bytes > 0).then_some(((stray.topic, stray.partition), stray.path)));
         } else if stray.replaces(self.strays.get(&key), disk) {
@@ -80,6 +85,14 @@ impl NewReplicas {
         self.strays.extend(known.into_iter().map(|stray| (PartitionKey::new(stray.topic_id, stray.partition), stray)));
         self.strays_without_id =
             without_id.into_iter().map(|stray| ((stray.topic, stray.partition), stray.path)).collect();
+    }
+
+    pub fn note_unreadable_stray(&mut self, path: PathBuf) {
+        self.strays_with_records.insert(path);
+    }
+
+    pub fn strays_with_records(&self) -> impl Iterator<Item = &PathBuf> {
+        self.strays_with_records.iter()
     }
 
     pub fn strays(&self) -> impl Iterator<Item = &StrayLog> {
@@ -182,7 +195,7 @@ impl NewReplicas {
         let preferred = preferred.filter(|index| dirs.is_online(*index));
         let assigned = state.directory_of(world.config.node_id);
         let known = assigned.and_then(|id| dirs.online(world.config).find(|index| dirs[*index].id == id));
-        // A mount would hide the only copy. A tool that prefers a directory cannot see that.
+        // A mount would hide the only copy. Kafka's tools cannot see that.
         let is_sole = state.replicas.len() <= state.removing.len() + 1;
         let is_safe = |index: &usize| !is_sole || dirs[*index].unconfirmed_mark().is_none();
         if let Some(index) = preferred.filter(is_safe).or(known) {

@@ -12,6 +12,7 @@ use protocol::{Offset, PartitionKey};
 use storage::disposal::Deletion;
 use storage::{StorageError, StrayLog};
 
+use super::new_replicas::NewReplicas;
 use super::{LifecycleContext, removal};
 use crate::replicas::dirs::{LogName, OfflineLog};
 use crate::replicas::table::availability::{can_report_lost, is_served_elsewhere};
@@ -121,6 +122,7 @@ fn doubt_about_absence(
 /// Frees the names of offline logs that the metadata no longer assigns to this broker.
 pub(in crate::replicas) fn release_offline_logs(
     is_deleted: &dyn Fn(&str) -> bool,
+    new_replicas: &mut NewReplicas,
     cx: &mut LifecycleContext<'_>,
     world: &World<'_>,
 ) {
@@ -139,7 +141,10 @@ pub(in crate::replicas) fn release_offline_logs(
             let kind = cx.upkeep.rollback().stray_kind(world.image.partition_key(&topic, partition).is_some());
             cx.ledger.add_stray_topic(log.topic_id.unwrap_or(Uuid::ZERO));
             StrayLog::save_start(cx.dirs.disk(), &log.path, log.log_start);
-            removal::set_dir_aside(&log.path, kind, "the log was offline and is no longer assigned to this broker", cx);
+            let reason = "the log was offline and is no longer assigned to this broker";
+            removal::set_dir_aside(&log.path, kind, reason, cx)
+                .into_iter()
+                .for_each(|path| new_replicas.note_unreadable_stray(path));
         }
     }
 }

@@ -99,7 +99,11 @@ impl Ledger {
         let mut is_complete = online.len() >= world.config.log_dirs.len();
         let mut strays = Vec::new();
         for dir in online {
-            strays.extend(StrayLog::list(dirs.disk(), &dirs[dir].path).unwrap_or_else(|error| vec![Err(error)]));
+            let found = StrayLog::list(dirs.disk(), &dirs[dir].path).unwrap_or_else(|error| vec![Err(error)]);
+            if found.iter().any(Result::is_err) {
+                new_replicas.note_unreadable_stray(dirs[dir].path.join("*-stray"));
+            }
+            strays.extend(found);
         }
         for stray in strays {
             match stray {
