@@ -68,8 +68,7 @@ pub(crate) struct Forward {
     /// The resources that this broker has taken out of the request.
     local: LocalResults,
     parts: Option<Parts>,
-    /// A large request has none until the next poll, because reading it has taken an unknown time.
-    not_before_ms: Option<i64>,
+    not_before_ms: i64,
 }
 
 /// A request's part of [`PENDING_BYTES_MAX`].
@@ -77,26 +76,19 @@ pub(crate) struct Forward {
 pub(crate) struct Charge {
     client: ClientKey,
     bytes: usize,
-    has_parts: bool,
+    /// Its part of [`CLIENT_ACTIVE_MAX`].
+    places: usize,
 }
 
 impl Charge {
     fn of(cx: &Context, frame: &[u8]) -> Charge {
-        Charge {
-            client: cx.client_key(),
-            bytes: frame.len().clamp(CHARGE_BYTES_MIN, CHARGE_BYTES_MAX),
-            has_parts: false,
-        }
+        Charge { client: cx.client_key(), bytes: frame.len().clamp(CHARGE_BYTES_MIN, CHARGE_BYTES_MAX), places: 1 }
     }
 }
 
 impl Forward {
     pub fn envelope(&self) -> EnvelopeRequest<'static> {
         self.client.envelope(self.request.clone())
-    }
-
-    fn due_ms(&self) -> i64 {
-        self.not_before_ms.unwrap_or(0).min(self.deadline_ms)
     }
 }
 
@@ -112,11 +104,12 @@ struct UnappliedResponse {
 #[derive(Default)]
 pub(crate) struct Forwarder {
     pending: MemoryLedger,
-    /// For each client with pending requests: how many are under way, and the others.
+    /// For each client with pending requests: the places of those that are under way, and the others.
     clients: BTreeMap<ClientKey, (usize, VecDeque<Box<Forward>>)>,
     waiting: VecDeque<Box<Forward>>,
-    /// While a request with parts is under way, the others wait here, so that only one of them collects results.
-    divided: Option<VecDeque<Box<Forward>>>,
+    /// Large requests and parts take turns here. The first one goes at `paced_ms`, which the next poll sets.
+    paced: VecDeque<Box<Forward>>,
+    paced_ms: Option<i64>,
     unapplied: Vec<UnappliedResponse>,
     outcomes: Vec<Outcome>,
 }
@@ -132,7 +125,9 @@ impl Forwarder {
     pub fn forward(&mut self, cx: &Context, frame: &[u8], local: LocalResults, world: &World<'_>) {
         let principal = cx.principal.clone().expect("a node sends its own requests to the controller directly");
         let (mut parts, now) = (Parts::of(cx, frame, world), world.now);
-        let charge = Charge { has_parts: parts.is_some(), ..Charge::of(cx, frame) };
+        // Only one request of a client collects the results of parts at a time.
+        let places = if parts.is_some() { CLIENT_ACTIVE_MAX - 1 } else { 1 };
+        let charge = Charge { places, ..Charge::of(cx, frame) };
         self.pending.add(charge.client, charge.bytes);
         self.clients.entry(charge.client).or_default().1.push_back(Box::new(Forward {
             reply: cx.reply,
@@ -142,41 +137,38 @@ impl Forwarder {
             charge,
             local,
             parts,
-            not_before_ms: None,
+            not_before_ms: now.mono_ms,
         }));
         self.send_next(charge.client);
     }
 
     fn send_next(&mut self, client: ClientKey) {
         let Some((active, queue)) = self.clients.get_mut(&client) else { return };
-        if let Some(forward) = queue.pop_front_if(|_| *active < CLIENT_ACTIVE_MAX) {
-            *active += 1;
-            match &mut self.divided {
-                Some(divided) if forward.charge.has_parts => divided.push_back(forward),
-                None if forward.charge.has_parts => {
-                    self.divided = Some(VecDeque::new());
-                    self.waiting.push_back(forward);
-                }
-                _ if forward.charge.bytes == CHARGE_BYTES_MAX => self.waiting.push_back(forward),
-                _ => self.outcomes.push(Outcome::Send(forward)),
+        while let Some(forward) = queue.pop_front_if(|next| *active + next.charge.places <= CLIENT_ACTIVE_MAX) {
+            *active += forward.charge.places;
+            match forward.parts.is_some() || forward.charge.bytes == CHARGE_BYTES_MAX {
+                true => self.paced.push_back(forward),
+                false => self.outcomes.push(Outcome::Send(forward)),
             }
-        } else if *active == 0 {
+        }
+        if *active == 0 {
             self.clients.remove(&client);
         }
     }
 
     pub fn retry_later(&mut self, mut forward: Box<Forward>, now: Now) {
-        forward.not_before_ms = Some(now.mono_ms + RETRY_MS);
+        forward.not_before_ms = now.mono_ms + RETRY_MS;
         self.waiting.push_back(forward);
     }
 
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.unapplied.is_empty() && self.outcomes.is_empty()
+        self.waiting.is_empty() && self.paced.is_empty() && self.unapplied.is_empty() && self.outcomes.is_empty()
     }
 
     pub fn next_deadline(&self) -> i64 {
-        let retries = self.waiting.iter().map(|forward| forward.due_ms());
-        retries.chain(self.unapplied.iter().map(|response| response.until_ms)).min().unwrap_or(i64::MAX)
+        let retries = self.waiting.iter().map(|forward| forward.not_before_ms.min(forward.deadline_ms));
+        let paced = self.paced.front().map(|_| self.paced_ms.unwrap_or(0));
+        retries.chain(paced).chain(self.unapplied.iter().map(|response| response.until_ms)).min().unwrap_or(i64::MAX)
     }
 
     pub fn take_outcomes(&mut self) -> Vec<Outcome> {
@@ -194,13 +186,17 @@ impl Forwarder {
         for response in self.unapplied.extract_if(.., is_due).collect::<Vec<_>>() {
             self.on_response(response.forward, response.frame);
         }
-        if self.waiting.iter().all(|forward| forward.due_ms() > now_ms) {
+        if !self.paced.is_empty() && *self.paced_ms.get_or_insert(now_ms + PAUSE_MS) <= now_ms {
+            self.paced_ms = None;
+            self.outcomes.extend(self.paced.pop_front().map(Outcome::Send));
+        }
+        if self.waiting.iter().all(|forward| forward.not_before_ms.min(forward.deadline_ms) > now_ms) {
             return;
         }
-        for mut forward in std::mem::take(&mut self.waiting) {
+        for forward in std::mem::take(&mut self.waiting) {
             if forward.deadline_ms <= now_ms {
                 self.refuse(*forward, ErrorCode::RequestTimedOut);
-            } else if *forward.not_before_ms.get_or_insert(now_ms + PAUSE_MS) <= now_ms {
+            } else if forward.not_before_ms <= now_ms {
                 self.outcomes.push(Outcome::Send(forward));
             } else {
                 self.waiting.push_back(forward);
@@ -256,7 +252,7 @@ impl Forwarder {
     /// `frame` is the controller's whole response to the client's request, or to its current part.
     pub fn on_response(&mut self, forward: Forward, frame: Vec<u8>) {
         let next = self.finish_part(forward, frame);
-        self.waiting.extend(next.map(Box::new));
+        self.paced.extend(next.map(Box::new));
     }
 
     /// Returns the request if it has another part, and responds otherwise.
@@ -267,7 +263,7 @@ impl Forwarder {
                 return None;
             }
             if let Some(request) = parts.next_request() {
-                return Some(Forward { request, not_before_ms: None, ..forward });
+                return Some(Forward { request, ..forward });
             }
         }
         let Forward { reply: to, local, charge, parts, .. } = forward;
@@ -301,18 +297,12 @@ impl Forwarder {
 
     pub fn release(&mut self, charge: Charge) {
         self.pending.remove(charge.client, charge.bytes);
-        self.clients.entry(charge.client).and_modify(|(active, _)| *active -= 1);
-        if charge.has_parts {
-            match self.divided.as_mut().and_then(VecDeque::pop_front) {
-                Some(next) => self.waiting.push_back(next),
-                None => self.divided = None,
-            }
-        }
+        self.clients.entry(charge.client).and_modify(|(active, _)| *active -= charge.places);
         self.send_next(charge.client);
     }
 
     pub fn check(&self) {
-        let charges = self.waiting.iter().map(|forward| forward.charge.bytes);
+        let charges = self.waiting.iter().chain(&self.paced).map(|forward| forward.charge.bytes);
         assert!(charges.sum::<usize>() <= self.pending.total(), "each request that waits for a controller is counted");
     }
 }

@@ -13,7 +13,7 @@ use protocol::api::ApiKey;
 use protocol::codec::{Message, encode_all};
 use protocol::header::decode_response;
 use protocol::messages::*;
-use protocol::wire::{Str, Uuid, Writer};
+use protocol::wire::Writer;
 use security::acl::{Operation, ResourceType};
 
 use crate::authorization::Rights;
@@ -39,8 +39,8 @@ impl Parts {
         // The order of the results shows where a part ends, so a hidden topic weighs as much as one that does not exist.
         let rights = Rights::of_request(Some(world.image), world.config, cx);
         let is_visible = |topic: &&Topic| rights.may_quietly(Operation::Describe, ResourceType::Topic, &topic.name);
-        let size = |topic: Option<&Topic>| topic.filter(is_visible).map_or(0, |topic| topic.partitions.len());
-        let partitions = |name: &str| size(world.image.topic(name));
+        let partitions =
+            |name: &str| world.image.topic(name).filter(is_visible).map_or(0, |topic| topic.partitions.len());
         // `$describe` returns an item's identity and weight.
         macro_rules! divide {
             ($request:ident.$list:ident, $describe:expr) => {{
@@ -74,13 +74,15 @@ impl Parts {
             }
             ApiKey::DeleteTopics => {
                 let mut request: DeleteTopicsRequest<'_> = cx.decode(body).ok()?;
-                let weight = |name: &Option<Str<'_>>, id: Uuid| match name {
-                    Some(name) => partitions(name),
-                    None => size(world.image.topics.get(&id)),
-                };
                 match request.topics.is_empty() {
                     true => divide!(request.topic_names, |name| (name.clone(), partitions(name))),
-                    false => divide!(request.topics, |t| ((t.name.clone(), t.topic_id), weight(&t.name, t.topic_id))),
+                    false => divide!(request.topics, |topic| {
+                        let known =
+                            || Some(world.image.topics.get(&topic.topic_id).filter(is_visible)?.name.as_str().into());
+                        let name = topic.name.clone().or_else(known);
+                        let weight = name.as_deref().map_or(0, partitions);
+                        (name.ok_or(topic.topic_id), weight)
+                    }),
                 }
             }
             ApiKey::AlterConfigs => {

@@ -238,7 +238,9 @@ impl Replicas {
     }
 
     pub fn has_stray_records_in(&self, dir: &std::path::Path) -> bool {
-        self.new.strays_with_records().any(|stray| stray.parent() == Some(dir))
+        let unclaimed =
+            self.unclaimed.iter().map(|(_, found)| &found.log).filter(|log| log.size_bytes() > 0).map(|log| log.dir());
+        self.new.strays_with_records().map(AsRef::as_ref).chain(unclaimed).any(|log| log.parent() == Some(dir))
     }
 
     pub fn has_stray(&self, topic: &str) -> bool {

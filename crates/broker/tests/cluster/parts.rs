@@ -72,3 +72,26 @@ fn a_request_that_loses_the_quorum_half_way_reports_which_parts_took_effect() {
     [2, 3].into_iter().for_each(|id| cluster.start(id));
     assert_eq!(codes(&cluster.ask(1, ApiKey::IncrementalAlterConfigs, 1, &request)), [ErrorCode::None]);
 }
+
+#[test]
+fn clients_take_turns_after_each_part() {
+    let (mut cluster, _) = limits::small_node();
+    let topic_names = (0..19_000).map(|number| format!("none{number}").into()).collect();
+    cluster.reconnect_from(1);
+    let long = cluster.send(1, ApiKey::DeleteTopics, 5, &DeleteTopicsRequest { topic_names, ..Default::default() });
+    cluster.run(10);
+    cluster.reconnect_from(2);
+    assert_eq!(cluster.try_topics(1, 7, 0..20).len(), 20);
+    assert!(!cluster.has_answer(long));
+}
+
+#[test]
+fn a_topic_that_a_deletion_lists_by_name_and_by_id_stays() {
+    let (mut cluster, topic_id) = limits::small_node();
+    let names = ["t".to_owned()].into_iter().chain((0..600).map(|number| format!("none{number}")));
+    let named = names.map(|name| DeleteTopicState { name: Some(name.into()), ..Default::default() });
+    let topics = named.chain([DeleteTopicState { name: None, topic_id, ..Default::default() }]).collect();
+    cluster.ask(1, ApiKey::DeleteTopics, 6, &DeleteTopicsRequest { topics, ..Default::default() });
+    cluster.run(100);
+    assert!(cluster.members[&1].disk.exists(Path::new("/data/t-0")));
+}

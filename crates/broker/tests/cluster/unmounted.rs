@@ -113,6 +113,7 @@ fn tools_learn_of_a_mount_point_and_of_the_strays_on_the_returning_disk() {
         mount(id, disk);
         disk.rename(Path::new("/more/t-0"), Path::new("/more/t-1")).expect("it exists");
     });
+    cluster.run(12_000);
     assert_eq!(flagged(&mut cluster), [0, 1]);
 }
 

@@ -81,7 +81,10 @@ pub fn run(
     ));
     reversal.warn_if_partial(&forward, terminal);
     if reverse_settings.copied_settings.follows_log_start() {
-        warn_of_starts(&old.report()?, &new.report()?, terminal);
+        match old.report().and_then(|old| Ok((old, new.report()?))) {
+            Ok((old, new)) => warn_of_starts(&old, &new, terminal),
+            Err(why) => warn(terminal, format_args!("the log starts of the two clusters cannot be compared: {why}")),
+        }
     }
     warn_of_uncopied(&local, &forward, &reversal, terminal)?;
     print_replays(old, &forward, &options, terminal)

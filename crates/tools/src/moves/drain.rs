@@ -142,8 +142,8 @@ impl Drain {
             }
             for (_, dir) in survey.dirs_with_strays.iter().filter(|(broker, _)| *broker == id) {
                 mover.terminal.error(format_args!(
-                    "Broker {id} has set logs aside as {dir}/*-stray, which a drain does not move. They may have the only copy of some \
-                     records, so check them before you wipe its disks."
+                    "Broker {id} has logs in {dir} that belong to no replica, usually named *-stray. They may have the only copy of \
+                     some records, so check them before you wipe its disks."
                 ));
             }
             mover.terminal.line(conclusion(layout, id, voters.as_deref()));
