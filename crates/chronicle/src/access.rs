@@ -115,6 +115,7 @@ impl<'a> Viewer<'a> {
             Evacuated { .. } | EvacuationWithheld { .. } | EvacuationEnded { .. } => true,
             ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } => true,
             OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } | RemoteBacklog { .. } => true,
+            DirectoryUnconfirmed { .. } | LogsOrphaned { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),
             SlowDisk { what: text, .. } | DirectoryFailed { error: text, .. } => self.hide_partition_names(text),

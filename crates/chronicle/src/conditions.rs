@@ -23,6 +23,7 @@ impl EventKind {
             || matches!(self, EventKind::RecordsInFlight { .. } | EventKind::StreamsGroupNotReady { .. })
             || matches!(self, EventKind::NoReplicaOnline { .. } | EventKind::DirectoriesOffline { .. })
             || matches!(self, EventKind::RemoteTrouble { .. } | EventKind::RemoteBacklog { .. })
+            || matches!(self, EventKind::DirectoryUnconfirmed { .. } | EventKind::LogsOrphaned { .. })
             || matches!(self, EventKind::MirrorCondition { .. })
     }
 }
@@ -36,7 +37,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
     let kinds = [
         scope.quorum().into_iter().collect(),
         scope.fenced_brokers(),
-        scope.offline_directories(),
+        scope.directories(),
         scope.uncreated_topics(),
         scope.offline_partitions().into_iter().collect(),
         scope.leaderless(),
@@ -150,9 +151,20 @@ impl Scope<'_> {
         }
     }
 
-    fn offline_directories(&self) -> Vec<String> {
-        let line = |entry: &MergedEvent| match entry.event.kind {
-            EventKind::DirectoriesOffline { count } if self.covers_any_broker(&[entry.node]) => Some(format!(
+    fn directories(&self) -> Vec<String> {
+        let line = |entry: &MergedEvent| match &entry.event.kind {
+            _ if !self.covers_any_broker(&[entry.node]) => None,
+            EventKind::DirectoryUnconfirmed { file } => Some(format!(
+                "Now broker {} uses a log directory that may be an empty mount point. Stop the broker, and mount the disk or, if the \
+                 disk is new, delete {file}.",
+                entry.node
+            )),
+            EventKind::LogsOrphaned { count } => Some(format!(
+                "Now broker {} has set {count} of its logs aside, because the metadata have lost their topics. Check metadata.log.dir on \
+                 the controllers. `zwirn metadata adopt` lists the logs; if you delete them instead, restart the broker.",
+                entry.node
+            )),
+            EventKind::DirectoriesOffline { count } => Some(format!(
                 "Now broker {} lacks {count} of its log directories. Repair the disk and restart the broker, or recreate the replicas \
                  elsewhere with `zwirn rebalance`.",
                 entry.node

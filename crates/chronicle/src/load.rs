@@ -33,6 +33,10 @@ pub struct LoadReport {
     /// The names of the [`crate::tiering::Cause`]s that the broker has now. They come with the gaps.
     pub remote_problems: Vec<String>,
     pub tiered: Vec<TieredLoad>,
+    /// A log directory may be an empty mount point.
+    pub has_unconfirmed_dir: bool,
+    /// The broker has stray logs of topics that the metadata have lost.
+    pub has_orphaned_logs: bool,
 }
 
 /// A tiered partition that the broker leads.
@@ -186,6 +190,8 @@ impl LoadReport {
         w.bool(self.has_failed_dir);
         write_list(&mut w, &self.remote_problems, |w, cause| w.string(true, cause));
         write_list(&mut w, &self.tiered, |w, partition| partition.write(w));
+        w.bool(self.has_unconfirmed_dir);
+        w.bool(self.has_orphaned_logs);
         w.finish_inline().unwrap_or_default()
     }
 
@@ -225,6 +231,8 @@ impl LoadReport {
             has_failed_dir: !r.rest().is_empty() && r.bool()?,
             remote_problems: if r.rest().is_empty() { Vec::new() } else { read_list(r, text)? },
             tiered: if r.rest().is_empty() { Vec::new() } else { read_list(r, TieredLoad::read)? },
+            has_unconfirmed_dir: !r.rest().is_empty() && r.bool()?,
+            has_orphaned_logs: !r.rest().is_empty() && r.bool()?,
         })
     }
 }
@@ -259,6 +267,8 @@ mod tests {
             lags: vec![LagHistory { group: "g".into(), topic: "t".into(), samples: vec![0, 7] }],
             damaged: vec![("t".into(), 3)],
             has_failed_dir: false,
+            has_unconfirmed_dir: false,
+            has_orphaned_logs: true,
             remote_problems: vec!["slow".into()],
             tiered: vec![TieredLoad {
                 topic: "t".into(),

@@ -112,6 +112,7 @@ fn situation(
         unfenced,
         full: full_disks(survey),
         failed_disks: failed_disks(survey),
+        hidden_records: survey.hidden_records(),
         damaged: survey.damaged(),
         remote_problems: survey.remote_problems(),
         mirrors: mirrors.clone(),
@@ -169,6 +170,7 @@ fn problems(
         1 => Some("One partition has a damaged replica.".to_owned()),
         count => Some(format!("{count} partitions have a damaged replica.")),
     });
+    wrong.extend(survey.hidden_records().into_iter().map(|(_, sentence)| sentence));
     wrong.extend(survey.remote_problems().into_iter().map(|(cause, id)| remote_headline(cause, id)));
     if is_controller_down {
         wrong.push("No controller answers: nothing can be changed, and no leader can be elected.".to_owned());

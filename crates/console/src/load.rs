@@ -51,6 +51,20 @@ impl Survey {
         self.reports.values().filter_map(|report| report.gaps.as_ref())
     }
 
+    /// Returns a sentence, with its broker, for each sign that a broker has records which the cluster does not serve.
+    pub fn hidden_records(&self) -> Vec<(i32, String)> {
+        let mut all = Vec::new();
+        for (&id, report) in &self.reports {
+            all.extend(
+                report
+                    .has_orphaned_logs
+                    .then(|| (id, format!("Broker {id} has logs of topics that the metadata have lost."))),
+            );
+            all.extend(report.has_unconfirmed_dir.then(|| (id, format!("A disk of broker {id} may not be mounted."))));
+        }
+        all
+    }
+
     /// Returns the partitions that have a damaged replica.
     pub fn damaged(&self) -> BTreeSet<(String, i32)> {
         self.reports.values().flat_map(|report| &report.damaged).cloned().collect()

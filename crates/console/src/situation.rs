@@ -26,6 +26,8 @@ pub struct ClusterState {
     pub damaged: BTreeSet<(String, i32)>,
     /// The problems of tiered storage with their brokers.
     pub remote_problems: BTreeSet<(Cause, i32)>,
+    /// See [`crate::load::Survey::hidden_records`].
+    pub hidden_records: Vec<(i32, String)>,
     pub mirrors: MirrorHealth,
     pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
@@ -137,6 +139,8 @@ impl ClusterState {
             (format!("{} {} out of sync.", nodes("Broker", &lagging), is(&lagging)), step)
         } else if !silent.is_empty() {
             (format!("{} {} down.", nodes("Controller", &silent), is(&silent)), format!("Start {} again.", it(&silent)))
+        } else if let Some((id, headline)) = self.hidden_records.first() {
+            (headline.clone(), format!("Read the remedy: zwirn why --broker {id}"))
         } else if counts.now.offline > 0 {
             ("Some partitions have no leader.".to_owned(), "Find the cause with zwirn why".to_owned())
         } else {

@@ -195,7 +195,9 @@ fn check(args: &Args, config: &NodeConfig, warnings: &[impl std::fmt::Display]) 
         }
     }
     if !args.is_strict {
-        start_check::check_directories(config)?.iter().for_each(|warning| warn(warning));
+        let mut config = config.clone();
+        config.set_work_dir(&std::env::current_dir().unwrap_or_default());
+        start_check::check_directories(&config)?.iter().for_each(|warning| warn(warning));
     }
     say(&format!("{}: valid for node {}", args.file, config.node_id));
     Ok(())

@@ -15,8 +15,11 @@ use crate::endpoints::Endpoints;
 /// Fails if the process can neither append to the file nor create it.
 pub fn check_audit_log(path: &Path) -> Result<(), String> {
     let result = match rustix::fs::access(path, Access::WRITE_OK) {
-        _ if path.is_dir() => Err(Errno::ISDIR),
-        Err(Errno::NOENT) => rustix::fs::access(path.with_file_name("."), Access::WRITE_OK),
+        _ if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") => Err(Errno::ISDIR),
+        Err(Errno::NOENT) => {
+            let target = path.read_link().map_or_else(|_| path.to_owned(), |link| path.with_file_name(link));
+            rustix::fs::access(target.with_file_name("."), Access::WRITE_OK)
+        }
         result => result,
     };
     result.map_err(|error| format!("--audit-log {}: {error}", path.display()))

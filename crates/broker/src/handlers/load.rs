@@ -46,6 +46,8 @@ pub(crate) fn handle(
         (report.page, report.is_page_local) = history.page(call.world.config).unwrap_or_default();
         report.traffic = Some(history.rates(gateway.traffic(), None, now_ms));
         report.has_failed_dir = replicas.dirs().offline_count() > 0;
+        report.has_unconfirmed_dir = replicas.dirs().unconfirmed_mark().is_some();
+        report.has_orphaned_logs = replicas.orphaned_logs() > 0;
         let sizes = replicas.sizes();
         for dir in replicas.dirs().measured_dirs(call.world.config) {
             let (growth, growth_window_ms) = history.disk_growth(&dir.path);

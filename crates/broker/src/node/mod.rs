@@ -53,6 +53,7 @@ macro_rules! condition_sources {
 mod dispatch;
 mod health;
 mod long_requests;
+mod metadata_location;
 mod observation;
 mod outbound;
 mod outcomes;
@@ -110,9 +111,10 @@ use thread::Deferred;
 use turn_schedule::TurnSchedule;
 use work::Tasks;
 
+pub use metadata_location::check_metadata_location;
 pub use overflow::OVER_LIMIT;
 pub use recording::HostFault;
-pub use start::{StartError, check_metadata_location};
+pub use start::StartError;
 pub use thread::{Attempt, NodeThread};
 
 /// A node that still has work after this many rounds continues in the next turn, so that input is not starved.

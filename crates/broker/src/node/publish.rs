@@ -119,6 +119,7 @@ impl Node {
             self.replicas.touch_all();
         }
         self.replicas.review_retention(delta, self.quorum.applied_time(), &world!(self, now));
+        self.remote_logs.protect_stalled_replicas(&mut self.replicas, now);
         self.replicas.apply_topics(delta, &world!(self, now));
         self.settle_outcomes(now);
         self.coordinators.on_topics_changed(delta, &world!(self, now));

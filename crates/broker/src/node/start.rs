@@ -12,9 +12,10 @@ use protocol::Offset;
 use protocol::records::{Batches, Scratch};
 use protocol::time::Now;
 use raft::{Endpoint, Endpoints, Quorum, QuorumConfig};
-use storage::{Backlog, DirError, Disk, DiskRef, LogDir, META_PROPERTIES, MetaProperties};
+use storage::{Backlog, DirError, DiskRef, LogDir, META_PROPERTIES, MetaProperties};
 
 use super::Node;
+use super::metadata_location::check_metadata_location;
 use super::stop::Shutdown;
 use super::work::Tasks;
 use crate::controller::ActiveController;
@@ -254,30 +255,6 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
         tracing::warn!(file = %mark.display(), "this log directory was once found empty. Stop the broker and mount the disk, or delete the file if the disk is new");
     }
     Ok(OpenDirectories { log_dirs, missing, cluster_id })
-}
-
-/// Fails if a controller would begin a new metadata log although one of its log directories has one, as after a change to the first
-/// entry of `log.dirs`. Returns a warning if both have one.
-// DIFFERS: Kafka refuses to start with a metadata log in any other log directory. Zwirn only warns if the node is no controller, or has
-// already run with the new location.
-pub fn check_metadata_location(config: &NodeConfig, disk: &dyn Disk) -> Result<Option<String>, StartError> {
-    let has_log = |dir: &PathBuf| {
-        let files = disk.read_dir(&dir.join("__cluster_metadata-0")).unwrap_or_default();
-        files.iter().any(|file| file.name.ends_with(".log"))
-    };
-    let own = &config.metadata_log_dir;
-    // A node that is only a controller may leave `log.dirs` at its default, which another node can use.
-    let is_of_node = |dir: &PathBuf| matches!(MetaProperties::read(disk, dir), Ok(Some(meta)) if meta.node_id == Some(config.node_id));
-    let Some(dir) = config.log_dirs.iter().find(|dir| *dir != own && has_log(dir) && is_of_node(dir)) else {
-        return Ok(None);
-    };
-    let what = format!(
-        "has a metadata log, but the node would use {}. Set metadata.log.dir={}, or move __cluster_metadata-0 out of this directory",
-        own.display(),
-        dir.display()
-    );
-    let error = StartError::Foreign { dir: dir.clone(), what };
-    if config.roles.controller && !has_log(own) { Err(error) } else { Ok(Some(error.to_string())) }
 }
 
 fn open_or_format(

@@ -123,6 +123,17 @@ fn replicas_without_store(world: &World<'_>) -> Vec<Problem> {
 }
 
 impl RemoteLogs {
+    /// While the store hangs, no verification fails. The replicas that wait for it must survive a reassignment all the same.
+    pub fn protect_stalled_replicas(&self, replicas: &mut Replicas, now: protocol::time::Now) {
+        if self.counters.slow_jobs(now.mono_ms).next().is_none() {
+            return;
+        }
+        for (key, entry) in self.partitions.iter() {
+            let is_waiting = entry.state.running_task().is_some() || entry.observation.waits_for == Some(Task::Verify);
+            replicas.get_mut(*key).into_iter().for_each(|partition| partition.may_have_last_copy |= is_waiting);
+        }
+    }
+
     fn problems(&self, replicas: &Replicas, world: &World<'_>) -> Vec<Problem> {
         if self.store.is_none() {
             return replicas_without_store(world);

@@ -104,7 +104,14 @@ impl Replicas {
     }
 
     pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
-        conditions::conditions(query, &self.table, &self.dirs, &self.repair, world)
+        let (mut all, count) =
+            (conditions::conditions(query, &self.table, &self.dirs, &self.repair, world), self.orphaned_logs() as i32);
+        all.extend((count > 0).then_some(EventKind::LogsOrphaned { count }));
+        all
+    }
+
+    pub fn orphaned_logs(&self) -> usize {
+        self.new.strays().filter(|stray| stray.kind == storage::StrayKind::Orphaned && stray.bytes > 0).count()
     }
 
     pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {

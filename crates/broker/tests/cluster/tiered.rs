@@ -485,10 +485,12 @@ fn a_share_group_finds_its_start_among_the_remote_records_and_gets_them() {
 
 #[test]
 fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost_or_out_of_reach() {
-    [FaultMode::Full, FaultMode::Unavailable].into_iter().for_each(reassign_last_copy);
+    reassign_last_copy(|cluster| cluster.store.set_fault(FaultMode::Full));
+    reassign_last_copy(|cluster| cluster.store.set_fault(FaultMode::Unavailable));
+    reassign_last_copy(|cluster| cluster.is_store_hung = true);
 }
 
-fn reassign_last_copy(fault: FaultMode) {
+fn reassign_last_copy(fault: fn(&mut Cluster)) {
     let (mut cluster, topic) = tiered(2, &[]);
     let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
     cluster.set("local.retention.bytes", "100000");
@@ -499,9 +501,9 @@ fn reassign_last_copy(fault: FaultMode) {
     cluster.set("local.retention.bytes", "1");
     cluster.await_local_start(topic, 16);
     cluster.store.remove(&cluster.remote_log(12));
-    cluster.store.set_fault(fault);
+    fault(&mut cluster);
     cluster.start(follower);
-    cluster.run(5_000);
+    cluster.run(10_000);
     cluster.reassign_tiered(leader, vec![leader]);
     cluster.run(5_000);
     let is_kept = |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000012.log");

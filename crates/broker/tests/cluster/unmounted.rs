@@ -121,9 +121,16 @@ fn tools_learn_of_a_mount_point_and_of_the_strays_on_the_returning_disk() {
 fn a_controller_does_not_start_empty_because_its_directories_have_changed_places() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();
+    cluster.create_topic(1, "t", 2, 1);
+    cluster.run(100);
     cluster.kill(1);
     let (config, _) = NodeConfig::from_text(&properties(1, 1, &["/more", "/data"]), "test.properties", &[]).unwrap();
     let disk = cluster.members[&1].disk.copy();
     cluster.add(1, disk, config);
     assert!(cluster.try_start(1).unwrap_err().to_string().contains("Set metadata.log.dir=/data"));
+    let (config, _) = NodeConfig::from_text(&properties(1, 1, &["/more"]), "test.properties", &[]).unwrap();
+    let disk = cluster.members[&1].disk.copy();
+    assert!(
+        broker::check_metadata_location(&config, &disk).unwrap().unwrap().contains("has replicas, but no metadata log")
+    );
 }

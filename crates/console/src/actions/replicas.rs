@@ -41,7 +41,7 @@ pub fn reassign(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<St
 fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Option<Vec<i32>>>) -> Result<()> {
     let running = action.session.client.reassignments()?;
     // The controller fences a broker only seconds after it has fallen silent.
-    let silent = Survey::take(action.session)?.silent;
+    let Survey { silent, reports, .. } = Survey::take(action.session)?;
     let nodes = action.session.client.describe_cluster(true)?.nodes;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let in_fullest_rack = |replicas: &[i32]| {
@@ -67,6 +67,9 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 // A broker that lacks the page's listener is not listed, so the controller has the last word.
                 None if action.is_dry_run => return Err(ActionError::conflict(format!("there is no broker {id}"))),
                 Some(node) if node.fenced => action.warn(format!("Broker {id} is down, so it cannot copy a replica.")),
+                _ if !original.contains(id) && reports.get(id).is_some_and(|report| report.has_unconfirmed_dir) => action.warn(format!(
+                    "A disk of broker {id} may not be mounted, and mounting it would hide the replica. Run zwirn why --broker {id} first."
+                )),
                 _ => {}
             }
         }

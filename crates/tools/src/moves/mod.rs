@@ -140,6 +140,11 @@ impl<'a, 't> Mover<'a, 't> {
             names if names.is_empty() => self.terminal.line("No such move is running."),
             names => self.terminal.line(format_args!("Running: {names}.")),
         }
+        let others =
+            report::names(survey.layout.partitions.iter().filter(|p| p.is_reassigning() && !is_selected(&survey, p)));
+        if !others.is_empty() {
+            self.terminal.line(format_args!("These other moves go on: {others}."));
+        }
         self.warn_of_cancellations(&running(&survey));
         if !self.confirm("Cancel?")? {
             return Ok(false);

@@ -42,10 +42,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
             return rebalance(mover, survey);
         }
         let is_selected = |survey: &Survey, partition: &PartitionState| {
-            partition
-                .removing
-                .iter()
-                .all(|id| survey.layout.brokers.get(id).is_some_and(|broker| broker.room.is_some()))
+            partition.removing.iter().all(|id| survey.open_brokers.contains(id))
         };
         mover.cancel(survey, &[Job::Rebalance], is_selected).map(drop)
     })

@@ -33,7 +33,7 @@ pub fn remedy(obstacle: Obstacle, drained: &str) -> Option<String> {
             format!("another replica is on the unregistered broker {id}. Run `zwirn drain {drained}{id}`")
         }
         Obstacle::NoBroker => {
-            "too few other brokers are up and not cordoned. Add a broker, or lower the replication factor \
+            "too few other brokers are up and not cordoned. Make one available, add one, or lower the replication factor \
                                (`zwirn reassign-partitions --help`)"
                 .to_owned()
         }

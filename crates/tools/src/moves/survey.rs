@@ -33,6 +33,8 @@ pub struct Survey {
     pub zwirn_brokers: BTreeSet<NodeId>,
     /// The brokers that have listed the replicas of all their directories, including those of hidden topics.
     pub fully_listed: BTreeSet<NodeId>,
+    /// The brokers that are up and have a directory without a cordon.
+    pub open_brokers: BTreeSet<NodeId>,
     /// The directories that may be empty mount points. No room includes them, because a mount would hide their replicas.
     pub unconfirmed_dirs: Vec<(NodeId, String)>,
     pub dirs_with_strays: Vec<(NodeId, String)>,
@@ -195,6 +197,7 @@ impl Surveyor {
             let space = DirSpace { name: dir.log_dir.to_string(), free, total: dir.total_bytes.max(0) as u64, device };
             let flagged =
                 |tag| dir.unknown_tags.contains(tag).then(|| (broker, dir.log_dir.escape_debug().to_string()));
+            survey.open_brokers.extend((!dir.is_cordoned).then_some(broker));
             survey.unconfirmed_dirs.extend(flagged(UNCONFIRMED_TAG));
             survey.dirs_with_strays.extend(flagged(STRAY_LOGS_TAG));
             spaces.extend((!dir.is_cordoned && !dir.unknown_tags.contains(UNCONFIRMED_TAG)).then_some(space));

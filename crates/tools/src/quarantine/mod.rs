@@ -135,9 +135,9 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 pub(crate) fn retirement_warning(client: Client, broker: i32, is_alive: bool) -> Option<String> {
     let command = format!("`zwirn quarantine list --broker {broker}`");
     match is_alive.then(|| Brokers::new(client).list(None, Some(broker))) {
-        None => {
-            Some(format!("Broker {broker} is down, so its quarantine is unknown. A drain does not move those records."))
-        }
+        None => Some(format!(
+            "Broker {broker} is down, so its quarantine and its stray logs are unknown. A drain does not move those records."
+        )),
         Some(Ok(listing)) if !listing.entries.is_empty() => Some(format!(
             "The quarantine of broker {broker} has records, which a drain does not move. Check {command} before you wipe its disks."
         )),
