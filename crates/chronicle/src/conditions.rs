@@ -153,18 +153,20 @@ impl Scope<'_> {
 
     fn directories(&self) -> Vec<String> {
         let line = |entry: &MergedEvent| match &entry.event.kind {
-            _ if !self.covers_any_broker(&[entry.node]) => None,
+            _ if matches!(self.subject, Subject::Broker(id) if *id != entry.node) => None,
+            // The next two can hide the records of any topic, and the offsets of any group.
+            EventKind::LogsOrphaned { count } => Some(format!(
+                "Now broker {} has set {count} of its logs aside, and cannot tell whether their topics were deleted or the metadata have \
+                 lost them. `zwirn metadata adopt` lists them. If topics are missing, check metadata.log.dir on the controllers; otherwise \
+                 delete the *-stray directories and restart the broker.",
+                entry.node
+            )),
             EventKind::DirectoryUnconfirmed { file } => Some(format!(
                 "Now broker {} uses a log directory that may be an empty mount point. Stop the broker, and mount the disk or, if the \
                  disk is new, delete {file}.",
                 entry.node
             )),
-            EventKind::LogsOrphaned { count } => Some(format!(
-                "Now broker {} has set {count} of its logs aside, because the metadata have lost their topics. Check metadata.log.dir on \
-                 the controllers. `zwirn metadata adopt` lists the logs; if you delete them instead, restart the broker.",
-                entry.node
-            )),
-            EventKind::DirectoriesOffline { count } => Some(format!(
+            EventKind::DirectoriesOffline { count } if self.covers_any_broker(&[entry.node]) => Some(format!(
                 "Now broker {} lacks {count} of its log directories. Repair the disk and restart the broker, or recreate the replicas \
                  elsewhere with `zwirn rebalance`.",
                 entry.node

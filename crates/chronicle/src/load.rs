@@ -35,7 +35,7 @@ pub struct LoadReport {
     pub tiered: Vec<TieredLoad>,
     /// A log directory may be an empty mount point.
     pub has_unconfirmed_dir: bool,
-    /// The broker has stray logs of topics that the metadata have lost.
+    /// The broker has stray logs of topics that the metadata may have lost.
     pub has_orphaned_logs: bool,
 }
 

@@ -58,7 +58,7 @@ impl Survey {
             all.extend(
                 report
                     .has_orphaned_logs
-                    .then(|| (id, format!("Broker {id} has logs of topics that the metadata have lost."))),
+                    .then(|| (id, format!("Broker {id} has logs of topics that the metadata may have lost."))),
             );
             all.extend(report.has_unconfirmed_dir.then(|| (id, format!("A disk of broker {id} may not be mounted."))));
         }

@@ -82,6 +82,14 @@ impl Environment<'_> {
             let of_file = || servers_of(&Props::load(path).ok()?);
             let servers = match given.servers.clone().or(named.and_then(|login| login.servers)).or_else(of_file) {
                 Some(servers) => Some(servers),
+                // The default address may be that of another cluster.
+                None if Props::load(path)
+                    .is_ok_and(|props| props.get("bootstrap.controllers").is_some_and(|list| !list.is_empty())) =>
+                {
+                    return Err(format!(
+                        "{path} names only controllers. Pass --bootstrap-controller or --bootstrap-server."
+                    ));
+                }
                 None => self.default_endpoint()?.servers,
             };
             return Ok(Endpoint { servers, config: given.config.clone() });

@@ -63,6 +63,9 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
         _ => body.refuse_null("partitions").and_then(|()| body.ids("partitions"))?,
     };
     let partitions = action.partitions(topic, listed)?;
+    if let Some(mirror) = crate::mirrors::copier_of(action.session, topic)? {
+        action.warn(format!("The mirror {mirror} undoes this if it copies a group of that name. It does so while the group has no members."));
+    }
     let group = find_empty(action, name)?;
     let ends = offsets_at(&mut action.session.client, topic, &partitions, LATEST)?;
     let offsets = resolve(action, topic, &ends, &target)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use metadata::planner::RackSpread;
 use protocol::error::ErrorCode;
 use serde_json::Value;
 use tools::client::consumer::TopicPartition;
@@ -44,10 +45,7 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     let Survey { silent, reports, .. } = Survey::take(action.session)?;
     let nodes = action.session.client.describe_cluster(true)?.nodes;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
-    let in_fullest_rack = |replicas: &[i32]| {
-        let racks: Vec<&String> = replicas.iter().filter_map(|id| node(id)?.rack.as_ref()).collect();
-        racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count()).max().unwrap_or(0)
-    };
+    let spread = |replicas: &[i32]| RackSpread::of(replicas.iter().map(|id| node(id)?.rack.as_deref()).collect());
     let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
     let min_isr = action.session.client.min_isr(&topics).unwrap_or_default();
     for (key @ (topic, partition), target) in moves {
@@ -98,7 +96,7 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
         }
         if new.len() < original.len() {
             action.warn(format!("The number of replicas falls from {} to {}.", original.len(), new.len()));
-        } else if new.len() - in_fullest_rack(new) < original.len() - in_fullest_rack(&original) {
+        } else if !spread(new).is_as_safe_as(&spread(&original)) {
             action.warn("Fewer replicas than before survive the loss of a rack.");
         }
         action.record_change(format!("replicas of {topic}-{partition}"), current, new.clone());

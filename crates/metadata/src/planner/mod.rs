@@ -106,13 +106,11 @@ impl Layout {
 
 /// The most replicas that a partition loses with one rack, with two racks, and so on. The lesser of two is spread better.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct RackSpread(Vec<usize>);
+pub struct RackSpread(Vec<usize>);
 
 impl RackSpread {
     /// A broker without a known rack may stand in any, so it counts in the worst one.
-    fn of(layout: &Layout, replicas: impl IntoIterator<Item = NodeId>) -> RackSpread {
-        let mut racks: Vec<Option<&str>> =
-            replicas.into_iter().map(|id| layout.brokers.get(&id).and_then(|broker| broker.rack.as_deref())).collect();
+    pub fn of(mut racks: Vec<Option<&str>>) -> RackSpread {
         racks.sort_unstable();
         let mut lost = racks.iter().take_while(|rack| rack.is_none()).count();
         let mut sizes: Vec<usize> = racks[lost..].chunk_by(PartialEq::eq).map(<[_]>::len).collect();
@@ -125,7 +123,7 @@ impl RackSpread {
     }
 
     /// Whether at least as many replicas survive the loss of each number of racks.
-    fn is_as_safe_as(&self, other: &RackSpread) -> bool {
+    pub fn is_as_safe_as(&self, other: &RackSpread) -> bool {
         let (own_count, other_count) = (self.0.len(), other.0.len());
         own_count >= other_count
             && self.0.iter().zip(&other.0).all(|(own, other)| own_count - own >= other_count - other)
@@ -191,7 +189,7 @@ impl<'a> Planner<'a> {
     }
 
     fn spread(&self, replicas: impl IntoIterator<Item = NodeId>) -> RackSpread {
-        RackSpread::of(self.layout, replicas)
+        RackSpread::of(replicas.into_iter().map(|id| self.layout.brokers.get(&id)?.rack.as_deref()).collect())
     }
 
     fn spread_after(&self, index: usize, from: NodeId, to: NodeId) -> RackSpread {

@@ -14,6 +14,13 @@ pub struct Visibility {
 }
 
 impl Visibility {
+    /// Returns a warning for a result that is meant to cover all topics.
+    pub fn caveat(client: &mut Client) -> Option<&'static str> {
+        let has_all = Visibility::ask(client).is_ok_and(|visibility| visibility.has_all_topics);
+        (!has_all)
+            .then_some("Warning: this covers only the topics that this user may describe, and ACLs may hide others.")
+    }
+
     pub fn ask(client: &mut Client) -> Result<Visibility, ClientError> {
         let filter = AclFilter { resource_type: ResourceType::Topic as i8, ..AclFilter::ALL };
         let acls = match client.describe_acls(&filter) {

@@ -65,6 +65,20 @@ pub fn print_plan(layout: &Layout, plan: &Plan, is_complete: bool, terminal: &mu
             ids(&rackless, ", ")
         ));
     }
+    let rack = |id: &NodeId| layout.brokers.get(id)?.rack.as_ref();
+    let shares_rack = |to: &[NodeId]| {
+        (1..to.len()).any(|at| rack(&to[at]).is_some() && to[..at].iter().any(|id| rack(id) == rack(&to[at])))
+    };
+    let crowded = plan.moves.iter().filter(|(_, to)| shares_rack(to)).map(|(index, _)| &layout.partitions[*index]);
+    let doubtful = names(
+        crowded.filter(|partition| partition.replicas.iter().any(|id| !layout.is_alive(*id) && rack(id).is_none())),
+    );
+    if !doubtful.is_empty() {
+        terminal.error(format_args!(
+            "Warning: {doubtful} will have several replicas in one rack. That may be less safe than before, because the rack of a \
+             missing broker is unknown."
+        ));
+    }
     let (mut rows, mut copies, mut bytes, mut leaders) = (Vec::new(), 0, 0, 0);
     for (index, to) in &plan.moves {
         let partition = &layout.partitions[*index];

@@ -24,6 +24,7 @@ use storage::quarantine::Reason;
 use crate::argparse::{Command, Option_, Parsed, Program, append, flag, required, selector, value};
 use crate::bootstrap::{self, connect};
 use crate::client::Client;
+use crate::client::visibility::Visibility;
 use crate::progress::Progress;
 use crate::terminal::Terminal;
 use failback::MirrorHistory;
@@ -132,8 +133,9 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 }
 
 /// Returns a warning if a broker may have the only copy of some records in its quarantine.
-pub(crate) fn retirement_warning(client: Client, broker: i32, is_alive: bool) -> Option<String> {
+pub(crate) fn retirement_warning(mut client: Client, broker: i32, is_alive: bool) -> Option<String> {
     let command = format!("`zwirn quarantine list --broker {broker}`");
+    let sees_all = is_alive && Visibility::caveat(&mut client).is_none();
     match is_alive.then(|| Brokers::new(client).list(None, Some(broker))) {
         None => Some(format!(
             "Broker {broker} is down, so its quarantine and its stray logs are unknown. A drain does not move those records."
@@ -141,9 +143,9 @@ pub(crate) fn retirement_warning(client: Client, broker: i32, is_alive: bool) ->
         Some(Ok(listing)) if !listing.entries.is_empty() => Some(format!(
             "The quarantine of broker {broker} has records, which a drain does not move. Check {command} before you wipe its disks."
         )),
-        Some(Ok(listing)) if !listing.is_incomplete => None,
+        Some(Ok(listing)) if !listing.is_incomplete && sees_all => None,
         _ => Some(format!(
-            "The quarantine of broker {broker} cannot be read. Check {command} before you wipe its disks."
+            "The quarantine of broker {broker} cannot be read completely. Check {command} before you wipe its disks."
         )),
     }
 }
@@ -158,6 +160,11 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let brokers = Brokers::new(connect(parsed)?);
     let listing = brokers.list(parsed.get("topic"), parsed.number("broker")?)?;
     listing.warnings.iter().for_each(|warning| terminal.error(warning));
+    if !parsed.has("topic") && !parsed.has("entry") {
+        Visibility::caveat(&mut brokers.client().with_short_timeouts())
+            .into_iter()
+            .for_each(|warning| terminal.error(warning));
+    }
     let entries = select(parsed, listing.entries)?;
     match parsed.command {
         "list" if parsed.has("json") => entries.iter().for_each(|entry| terminal.line(output::json(entry))),

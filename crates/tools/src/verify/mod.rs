@@ -16,6 +16,7 @@ use storage::compare::{Comparison, ComparisonPlan, Digest, DigestQuery, Granular
 use crate::argparse::{Parsed, Program, append, flag, selector, value};
 use crate::bootstrap::{self, connect};
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
+use crate::client::visibility::Visibility;
 use crate::client::{Client, Topics};
 use crate::progress::{Progress, size};
 use crate::terminal::{Terminal, printable};
@@ -130,6 +131,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
         return Err(
             "no partition was found. The cluster has no topics, or hides them because you lack Describe".to_owned()
         );
+    }
+    if !parsed.has("topic") {
+        Visibility::caveat(&mut client.with_short_timeouts()).into_iter().for_each(|warning| terminal.error(warning));
     }
     let total = targets.iter().map(Target::offset_count).fold(0, u64::saturating_add);
     let reader = ReplicaReader::new(&client, rate);
