@@ -31,11 +31,13 @@ const CHARGE_BYTES_MAX: usize = 32 << 10;
 /// The controller reads a broker's link in order, so a client's further requests wait here.
 const CLIENT_ACTIVE_MAX: usize = 4;
 /// Clients give up after `request.timeout.ms`, which is 30 s by default.
-const TIMEOUT_MS: i64 = 30_000;
+pub(crate) const TIMEOUT_MS: i64 = 30_000;
 /// The pause between attempts while the controller is unknown or answers NOT_CONTROLLER.
 const RETRY_MS: i64 = 20;
 /// The node serves other clients for this long before it sends a large request or its next part.
 const PAUSE_MS: i64 = 5;
+/// A request waits one such turn for each of these many bytes.
+const TURN_BYTES: usize = 128 << 10;
 /// A broker that reaches the controller but not the metadata log holds a response for at most this long.
 const APPLY_WAIT_MS: i64 = 1_000;
 /// An envelope's header and fields take less than this, apart from the request and the user's name.
@@ -68,6 +70,7 @@ pub(crate) struct Forward {
     /// The resources that this broker has taken out of the request.
     local: LocalResults,
     parts: Option<Parts>,
+    skipped_turns: usize,
     not_before_ms: i64,
 }
 
@@ -125,8 +128,8 @@ impl Forwarder {
     pub fn forward(&mut self, cx: &Context, frame: &[u8], local: LocalResults, world: &World<'_>) {
         let principal = cx.principal.clone().expect("a node sends its own requests to the controller directly");
         let (mut parts, now) = (Parts::of(cx, frame, world), world.now);
-        // Only one request of a client collects the results of parts at a time.
-        let places = if parts.is_some() { CLIENT_ACTIVE_MAX - 1 } else { 1 };
+        // A client has only one large request under way at a time.
+        let places = if parts.is_some() || frame.len() > CHARGE_BYTES_MAX { CLIENT_ACTIVE_MAX - 1 } else { 1 };
         let charge = Charge { places, ..Charge::of(cx, frame) };
         self.pending.add(charge.client, charge.bytes);
         self.clients.entry(charge.client).or_default().1.push_back(Box::new(Forward {
@@ -137,6 +140,7 @@ impl Forwarder {
             charge,
             local,
             parts,
+            skipped_turns: 0,
             not_before_ms: now.mono_ms,
         }));
         self.send_next(charge.client);
@@ -146,7 +150,7 @@ impl Forwarder {
         let Some((active, queue)) = self.clients.get_mut(&client) else { return };
         while let Some(forward) = queue.pop_front_if(|next| *active + next.charge.places <= CLIENT_ACTIVE_MAX) {
             *active += forward.charge.places;
-            match forward.parts.is_some() || forward.charge.bytes == CHARGE_BYTES_MAX {
+            match forward.charge.places > 1 {
                 true => self.paced.push_back(forward),
                 false => self.outcomes.push(Outcome::Send(forward)),
             }
@@ -186,9 +190,16 @@ impl Forwarder {
         for response in self.unapplied.extract_if(.., is_due).collect::<Vec<_>>() {
             self.on_response(response.forward, response.frame);
         }
-        if !self.paced.is_empty() && *self.paced_ms.get_or_insert(now_ms + PAUSE_MS) <= now_ms {
+        if let Some(mut forward) =
+            self.paced.pop_front_if(|_| *self.paced_ms.get_or_insert(now_ms + PAUSE_MS) <= now_ms)
+        {
             self.paced_ms = None;
-            self.outcomes.extend(self.paced.pop_front().map(Outcome::Send));
+            if forward.skipped_turns < forward.request.len() / TURN_BYTES {
+                forward.skipped_turns += 1;
+                self.paced.push_back(forward);
+            } else {
+                self.outcomes.push(Outcome::Send(forward));
+            }
         }
         if self.waiting.iter().all(|forward| forward.not_before_ms.min(forward.deadline_ms) > now_ms) {
             return;
@@ -263,7 +274,7 @@ impl Forwarder {
                 return None;
             }
             if let Some(request) = parts.next_request() {
-                return Some(Forward { request, ..forward });
+                return Some(Forward { request, skipped_turns: 0, ..forward });
             }
         }
         let Forward { reply: to, local, charge, parts, .. } = forward;

@@ -141,9 +141,10 @@ impl Node {
                 self.finish(to, Err(error));
             }
         } else if let Some(peer) = self.controller_peer(purpose) {
-            let (envelope, left_ms) = (Outgoing::new(forward.envelope()), (forward.deadline_ms - now.mono_ms).max(1));
+            // A timeout closes the link and repeats all clients' requests on it, so it does not depend on this one's deadline.
+            let (envelope, timeout_ms) = (Outgoing::new(forward.envelope()), crate::forwarding::TIMEOUT_MS);
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
-            self.links.get_mut().request(&peer, envelope, (pending, left_ms), now, self.effects.get_mut());
+            self.links.get_mut().request(&peer, envelope, (pending, timeout_ms), now, self.effects.get_mut());
         } else {
             self.forwarder.retry_later(forward, now);
         }

@@ -95,3 +95,20 @@ fn a_topic_that_a_deletion_lists_by_name_and_by_id_stays() {
     cluster.run(100);
     assert!(cluster.members[&1].disk.exists(Path::new("/data/t-0")));
 }
+
+#[test]
+fn a_request_that_reaches_its_deadline_does_not_make_the_broker_repeat_others() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let controller = cluster.active_controller();
+    let broker = controller % 3 + 1;
+    cluster.set_route(broker, controller, testing::Route::Slow(900));
+    let topic_names = (0..19_000).map(|number| format!("none{number}").into()).collect();
+    let long =
+        cluster.send(broker, ApiKey::DeleteTopics, 5, &DeleteTopicsRequest { topic_names, ..Default::default() });
+    cluster.run(29_800);
+    assert!(!cluster.has_answer(long));
+    cluster.clients.remove(&broker);
+    // A second attempt would get TOPIC_ALREADY_EXISTS.
+    cluster.create_topic(broker, "t", 1, 1);
+}
