@@ -157,8 +157,9 @@ impl Scope<'_> {
             // The next two can hide the records of any topic, and the offsets of any group.
             EventKind::LogsOrphaned { count } => Some(format!(
                 "Now broker {} has set {count} of its logs aside, and cannot tell whether their topics were deleted or the metadata have \
-                 lost them. `zwirn metadata adopt` lists them. If topics are missing, check metadata.log.dir on the controllers; otherwise \
-                 delete the *-stray directories and restart the broker.",
+                 lost them. `zwirn metadata adopt` lists them. They may be the only copy, even if a client has created a topic of the \
+                 same name since. Check metadata.log.dir on the controllers. Delete a log only if you know that its topic was deleted on \
+                 purpose; the broker notices that at its next start.",
                 entry.node
             )),
             EventKind::DirectoryUnconfirmed { file } => Some(format!(

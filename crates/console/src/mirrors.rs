@@ -44,14 +44,16 @@ fn fetch(session: &mut Session, nodes: &[i32]) -> Result<(BTreeMap<String, Mirro
     Ok((Report::merge(brokers.map(|id| answers.remove(id)?.1)).unwrap_or_default().mirrors, missing))
 }
 
-/// Returns the mirror that copies a topic, if the visitor may see it and its report fits the memory budget.
-pub fn copier_of(session: &mut Session, topic: &str) -> Result<Option<String>> {
+/// Returns the mirror that copies one of the topics, if the visitor may see it and its report fits the memory budget.
+pub fn copier_of(session: &mut Session, topics: &[&str]) -> Result<Option<String>> {
     session.memory.end_query().map_or(Ok(()), Err)?;
     let answer = session.client.once(Target::Any, |_| Query::default().to_request()).ok();
     let report = answer.and_then(|answer| Report::from_tags(&answer.get().ok()?.unknown_tags));
     session.memory.end_query();
     let mut mirrors = report.into_iter().flat_map(|report| report.mirrors);
-    Ok(mirrors.find(|(_, mirror)| mirror.topics.get(topic).is_some_and(is_copy)).map(|(name, _)| name))
+    Ok(mirrors
+        .find(|(_, mirror)| topics.iter().any(|topic| mirror.topics.get(*topic).is_some_and(is_copy)))
+        .map(|(name, _)| name))
 }
 
 /// The mirrors' part of the overview.

@@ -44,6 +44,8 @@ pub enum Route {
     Open,
     /// Each response takes this many milliseconds.
     Slow(i64),
+    /// The same holds for the controller's listener instead of the broker's.
+    SlowController(i64),
     Broken,
 }
 
@@ -407,6 +409,7 @@ impl Cluster {
     fn respond(&mut self, wire @ ((dialler, link), (listener, conn)): Wire, bytes: Vec<u8>) {
         let own_ms = match self.routes.get(&(dialler, listener)) {
             Some(Route::Slow(ms)) if self.to_brokers.contains(&conn) => Some(self.now.mono_ms + ms),
+            Some(Route::SlowController(ms)) if !self.to_brokers.contains(&conn) => Some(self.now.mono_ms + ms),
             _ => None,
         };
         match own_ms.max(self.in_transit.iter().rfind(|(_, of, _)| *of == wire).map(|(ms, ..)| *ms)) {

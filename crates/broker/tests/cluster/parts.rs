@@ -102,7 +102,7 @@ fn a_request_that_reaches_its_deadline_does_not_make_the_broker_repeat_others() 
     cluster.run_until_ready();
     let controller = cluster.active_controller();
     let broker = controller % 3 + 1;
-    cluster.set_route(broker, controller, testing::Route::Slow(900));
+    cluster.set_route(broker, controller, testing::Route::SlowController(900));
     let topic_names = (0..19_000).map(|number| format!("none{number}").into()).collect();
     let long =
         cluster.send(broker, ApiKey::DeleteTopics, 5, &DeleteTopicsRequest { topic_names, ..Default::default() });

@@ -63,9 +63,7 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
         _ => body.refuse_null("partitions").and_then(|()| body.ids("partitions"))?,
     };
     let partitions = action.partitions(topic, listed)?;
-    if let Some(mirror) = crate::mirrors::copier_of(action.session, topic)? {
-        action.warn(format!("The mirror {mirror} undoes this if it copies a group of that name. It does so while the group has no members."));
-    }
+    warn_of_mirror(action, &[topic])?;
     let group = find_empty(action, name)?;
     let ends = offsets_at(&mut action.session.client, topic, &partitions, LATEST)?;
     let offsets = resolve(action, topic, &ends, &target)?;
@@ -90,6 +88,13 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
     action.pin(json!({ "topic": topic, "offsets": by_partition(&offsets) }));
     (action.report["topic"], action.report["offsets"]) = (topic.into(), by_partition(&offsets));
     Ok(format!("This sets the offsets of the group {name} in {} of {topic}.", counted(offsets.len(), "partition")))
+}
+
+fn warn_of_mirror(action: &mut Action<'_>, topics: &[&str]) -> Result<()> {
+    if let Some(mirror) = crate::mirrors::copier_of(action.session, topics)? {
+        action.warn(format!("The mirror {mirror} undoes this if it copies a group of that name. It does so while the group has no members."));
+    }
+    Ok(())
 }
 
 /// Warns of repeated and skipped records, and returns the old offset.
@@ -157,6 +162,7 @@ pub fn delete(action: &mut Action<'_>, name: &str) -> Result<String> {
     if group.lacks_offsets || Survey::take(action.session)?.may_hide_topics_of(&group) {
         action.warn("The group may have offsets that are not listed here. They are deleted too.");
     }
+    warn_of_mirror(action, &Vec::from_iter(group.positions.keys().map(|(topic, _)| &**topic)))?;
     if !action.is_dry_run {
         action.session.client.delete_group(name)?;
     }

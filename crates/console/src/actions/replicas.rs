@@ -98,6 +98,8 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
             action.warn(format!("The number of replicas falls from {} to {}.", original.len(), new.len()));
         } else if !spread(new).is_as_safe_as(&spread(&original)) {
             action.warn("Fewer replicas than before survive the loss of a rack.");
+        } else if original.iter().any(|id| node(id).is_none()) && nodes.iter().any(|node| node.rack.is_some()) {
+            action.warn("The rack of an unregistered broker is unknown, so check the racks of the new replicas.");
         }
         action.record_change(format!("replicas of {topic}-{partition}"), current, new.clone());
     }

@@ -202,6 +202,9 @@ pub fn delete_records(action: &mut Action<'_>, topic: &str, body: &Value) -> Res
     let listed = body.ids("partitions")?.or(wanted.as_ref().map(|wanted| wanted.keys().copied().collect()));
     action.require_confirmation(topic, "this deletes the topic's records")?;
     let partitions = action.partitions(topic, listed)?;
+    if let Some(mirror) = crate::mirrors::copier_of(action.session, &[topic])? {
+        return Err(ActionError::conflict(format!("{topic} is a read-only copy of the mirror {mirror}")));
+    }
     let client = &mut action.session.client;
     // The visitor may lack DESCRIBE_CONFIGS. The leaders check the policy too.
     let configs =
