@@ -133,14 +133,14 @@ impl ClusterState {
             (format!("A replica of {topic}-{partition} is damaged."), step)
         } else if let Some((cause, id)) = self.remote_problems.first() {
             (remote_headline(*cause, *id), format!("Read the error and its remedy: zwirn why --broker {id}"))
+        } else if let Some((id, headline)) = self.hidden_records.first() {
+            (headline.clone(), format!("Read the remedy: zwirn why --broker {id}"))
         } else if let Some(first) = lagging.first() {
             let step =
                 format!("Wait while the replicas catch up. If the count does not fall, run zwirn why --broker {first}");
             (format!("{} {} out of sync.", nodes("Broker", &lagging), is(&lagging)), step)
         } else if !silent.is_empty() {
             (format!("{} {} down.", nodes("Controller", &silent), is(&silent)), format!("Start {} again.", it(&silent)))
-        } else if let Some((id, headline)) = self.hidden_records.first() {
-            (headline.clone(), format!("Read the remedy: zwirn why --broker {id}"))
         } else if counts.now.offline > 0 {
             ("Some partitions have no leader.".to_owned(), "Find the cause with zwirn why".to_owned())
         } else {
@@ -240,7 +240,10 @@ impl ClusterState {
                 "If one more controller stops, the quorum loses its majority, and no leader can be elected.".to_owned(),
             );
         }
-        let is_all_known = counts.is_every_min_isr_known && !self.has_hidden_topics && !self.voters.is_empty();
+        let is_all_known = counts.is_every_min_isr_known
+            && !self.has_hidden_topics
+            && !self.voters.is_empty()
+            && self.hidden_records.is_empty();
         if !self.mirrors.headlines.is_empty() {
             sentences.push("If a mirror's source is lost, so is all that the mirror has not copied.".to_owned());
         }

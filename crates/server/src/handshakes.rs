@@ -5,10 +5,12 @@
 //! ordered and where a client that leaves costs nothing. A peer cannot keep the priority for long, because a step needs a
 //! complete record and a handshake has few steps.
 
-use std::collections::VecDeque;
+use std::net::IpAddr;
 
 use mio::Token;
 use tls::Session;
+
+use crate::address_queue::AddressQueue;
 
 /// This keeps all workers busy until the loop's next turn.
 const AT_WORK_MAX: usize = 16;
@@ -84,19 +86,21 @@ pub enum Rank {
 /// `S` is a [`Session`].
 pub struct Handshakes<S = Box<Session>> {
     /// There is one queue for each rank.
-    waiting: [VecDeque<(Token, S)>; 3],
+    waiting: [AddressQueue<u64, (Token, S)>; 3],
+    arrivals: u64,
     at_work: usize,
 }
 
 impl<S> Default for Handshakes<S> {
     fn default() -> Self {
-        Self { waiting: [const { VecDeque::new() }; 3], at_work: 0 }
+        Self { waiting: Default::default(), arrivals: 0, at_work: 0 }
     }
 }
 
 impl<S> Handshakes<S> {
-    pub fn wait(&mut self, token: Token, session: S, rank: Rank) {
-        self.waiting[rank as usize].push_back((token, session));
+    pub fn wait(&mut self, token: Token, session: S, peer: IpAddr, rank: Rank) {
+        self.arrivals += 1;
+        self.waiting[rank as usize].insert(peer, self.arrivals, (token, session));
     }
 
     /// Returns the next handshake, if the workers have capacity.
@@ -104,7 +108,7 @@ impl<S> Handshakes<S> {
         if self.at_work >= AT_WORK_MAX {
             return None;
         }
-        self.waiting.iter_mut().find_map(VecDeque::pop_front)
+        self.waiting.iter_mut().find_map(AddressQueue::pop)
     }
 
     /// Counts a handshake that was given to a worker.
@@ -119,12 +123,14 @@ impl<S> Handshakes<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
     #[test]
     fn started_handshakes_finish_before_new_ones_begin() {
         let mut handshakes = Handshakes::default();
-        (0..100).for_each(|client| handshakes.wait(Token(client), (), Rank::Other));
+        (0..100).for_each(|client| handshakes.wait(Token(client), (), [0; 4].into(), Rank::Other));
         let (mut order, mut at_work) = (Vec::new(), VecDeque::new());
         loop {
             while let Some((Token(client), ())) = handshakes.next() {
@@ -137,7 +143,7 @@ mod tests {
             // Each client needs two steps, and sends its second at once.
             order.push(client);
             if order.iter().filter(|other| **other == client).count() == 1 {
-                handshakes.wait(Token(client), (), Rank::Answered);
+                handshakes.wait(Token(client), (), [0; 4].into(), Rank::Answered);
             }
         }
         assert_eq!(order.len(), 200);

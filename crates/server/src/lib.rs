@@ -5,6 +5,7 @@
 // The print macros panic on a closed pipe or a full disk.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+mod address_queue;
 mod alarm;
 mod args;
 mod available_memory;

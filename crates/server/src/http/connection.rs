@@ -95,6 +95,11 @@ impl Connection {
         (self.peer, stage)
     }
 
+    /// Whether its next step may be a part of a TLS handshake.
+    pub fn may_be_in_handshake(&self) -> bool {
+        matches!(self.state, State::Reading(_)) && self.transport.is_encrypted()
+    }
+
     /// The bytes of an unfinished handshake and head.
     pub fn buffered_bytes(&self) -> usize {
         if matches!(self.state, State::Reading(_)) { self.transport.received_bytes() } else { 0 }

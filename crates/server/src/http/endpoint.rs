@@ -17,6 +17,7 @@ use super::connection::{Connection, Step};
 use super::occupancy::Occupancy;
 use super::transport::Transport;
 use super::{Handoff, HandoffSink, Http, HttpSettings, Message, Reply, Route};
+use crate::address_queue::AddressQueue;
 use crate::clock;
 use crate::http_head::RequestHead;
 
@@ -52,6 +53,9 @@ pub struct Endpoint {
     connections_max: usize,
     occupancy: Occupancy,
     buffered_bytes: usize,
+    /// The connections with an event during their handshake, oldest first. A step takes milliseconds, so one runs after each poll. Otherwise
+    /// a probe would wait in the kernel's backlog for all earlier handshakes.
+    handshakes: AddressQueue<Token, Token>,
     token_last: usize,
     wire: Vec<u8>,
     settings: HttpSettings,
@@ -84,6 +88,7 @@ impl Endpoint {
             connections_max,
             occupancy: Occupancy::default(),
             buffered_bytes: 0,
+            handshakes: AddressQueue::default(),
             token_last: LISTENERS.0,
             wire: vec![0; WIRE_BYTES],
             settings,
@@ -96,7 +101,7 @@ impl Endpoint {
     }
 
     pub fn run(mut self) {
-        // One poll reports every connection, so none is closed for a request that has arrived.
+        // One poll reports every connection, so none is closed for a plain request that has arrived.
         let (mut events, mut tick_ms) = (Events::with_capacity(2 * self.connections_max + 16), 0);
         while self.take_messages() {
             if clock::mono_ms() >= tick_ms {
@@ -109,15 +114,17 @@ impl Endpoint {
             let spares = std::iter::from_fn(|| self.listeners[0].as_fd().try_clone_to_owned().ok());
             self.spares.extend(spares.take(SPARE_DESCRIPTORS - self.spares.len()));
             let wait_ms = self.accept_ms.unwrap_or(tick_ms).min(tick_ms) - clock::mono_ms();
+            let wait_ms = if self.handshakes.is_empty() { wait_ms } else { 0 };
             // Only a signal makes this fail.
             let _ = self.poll.poll(&mut events, Some(Duration::from_millis(wait_ms.max(0) as u64)));
             for event in &events {
                 match event.token() {
                     WAKER => {}
                     LISTENERS => self.accept_ms = Some(clock::mono_ms()),
-                    token => self.advance(token),
+                    token => self.on_event(token),
                 }
             }
+            self.handshakes.pop().into_iter().for_each(|token| self.advance(token));
         }
     }
 
@@ -198,7 +205,15 @@ impl Endpoint {
         self.token_last += 1;
         let token = Token(self.token_last);
         if socket.set_nodelay(true).and_then(|()| self.poll.registry().register(&mut socket, token, BOTH)).is_ok() {
-            self.drive(token, Connection::new(Transport::new(socket, session), peer, clock::mono_ms()));
+            self.insert(token, Connection::new(Transport::new(socket, session), peer, clock::mono_ms()));
+            self.on_event(token);
+        }
+    }
+
+    fn on_event(&mut self, token: Token) {
+        match self.connections.get(&token).filter(|connection| connection.may_be_in_handshake()) {
+            Some(connection) => self.handshakes.insert(connection.peer, token, token),
+            None => self.advance(token),
         }
     }
 
@@ -280,6 +295,7 @@ impl Endpoint {
     fn take(&mut self, token: Token) -> Option<Connection> {
         let connection = self.connections.remove(&token)?;
         self.occupancy.remove(connection.group(), connection.progress_ms, token);
+        self.handshakes.remove(connection.peer, token);
         self.buffered_bytes -= connection.buffered_bytes();
         Some(connection)
     }

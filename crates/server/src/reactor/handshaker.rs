@@ -100,7 +100,9 @@ impl Handshaker {
             false if is_of_cluster(channel.purpose, listeners, cx.node.config()) => Rank::OfCluster,
             false => Rank::Other,
         };
-        self.queue.wait(token, taken, rank);
+        // This node's own connections share one turn.
+        let peer = if let Purpose::Conn { peer, .. } = channel.purpose { peer } else { [0; 4].into() };
+        self.queue.wait(token, taken, peer, rank);
         self.read_queued(cx);
     }
 
