@@ -9,6 +9,9 @@ use crate::partition::{Partition, PartitionState, Role};
 use crate::read::ReadRequest;
 use crate::source::SourceFetch;
 
+/// A running follower fetches more often, even over a slow link.
+const RECENT_FETCH_MS: i64 = 5_000;
+
 /// The leader's record of one follower. A fetch acknowledges everything below its fetch offset
 /// (rule 3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub struct Follower {
     last_fetch_ms: i64,
     /// The broker epoch in its last fetch, or −1 if the request version has none (KIP-903).
     pub broker_epoch: i64,
-    /// Its last fetch started at the leader's log end, or at the log end as of the fetch before.
+    /// Its last fetch started at the leader's log end, or at the log end as of a recent fetch before it.
     keeps_up: bool,
 }
 
@@ -122,6 +125,10 @@ impl Follower {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.mono_ms);
         } else if offset >= self.last_fetch_leader_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(self.last_fetch_ms);
+            // A new or returning follower has reached only a log end that is long past.
+            self.keeps_up = self.log_end.is_known()
+                && self.broker_epoch == broker_epoch
+                && now.mono_ms.saturating_sub(self.last_fetch_ms) <= RECENT_FETCH_MS;
         } else {
             self.keeps_up = false;
         }

@@ -558,3 +558,23 @@ fn a_truncation_leaves_the_committed_transactions_stable() {
     follower.truncate_to(Offset(2), Reason::Diverged, at(2)).expect("a memory disk");
     assert_eq!(follower.log().last_stable_offset(follower.high_watermark()), Offset(2));
 }
+
+/// A reassignment would remove the leader, which has the only copy of the `acks=1` record.
+#[test]
+fn below_min_isr_a_new_or_returning_follower_joins_only_with_the_waiting_records() {
+    for was_member in [false, true] {
+        let (mut one, mut two) = (replica(1, 2), replica(2, 2));
+        for p in [&mut one, &mut two] {
+            p.apply(state(1, 0, 0, if was_member { &[1, 2] } else { &[1] }), at(0)).expect("a memory disk");
+        }
+        if was_member {
+            fetch(&mut one, &mut two, 2, -1, at(1));
+        }
+        one.apply(state(1, 0, 1, &[1]), at(2)).expect("a memory disk");
+        assert!(one.append_as_leader(&mut batch("a"), AppendOrigin::Client(Verification::Open), false, at(3)).is_ok());
+        for (ms, joins) in [(4, false), (5, true)] {
+            fetch(&mut one, &mut two, 2, -1, at(ms));
+            assert_eq!(one.poll_isr(&|_| Some(-1), at(ms)).is_some(), joins);
+        }
+    }
+}
