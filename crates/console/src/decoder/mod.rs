@@ -177,6 +177,10 @@ impl<'a> Decoder<'a> {
         }
         let (account, sandbox) = (self.account().clone(), &mut self.sandbox);
         let budget = &mut self.lookups[usize::from(is_key)][usize::from(may_be_long)];
+        // The registry would cache this request's failure for all visitors.
+        if sandbox.is_exhausted() {
+            budget.exhaust();
+        }
         let fetched = registry.source(id, budget, &account, &mut |json| parse_document(sandbox, json));
         // Another budget may still cover the id.
         let is_kept =

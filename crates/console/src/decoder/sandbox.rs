@@ -83,6 +83,10 @@ impl ProcessPool {
 }
 
 impl Sandbox {
+    pub fn is_exhausted(&self) -> bool {
+        self.failures >= FAILURES_MAX || self.spent >= REQUEST_BYTES_MAX
+    }
+
     /// Sends a request to a process that has the `schemas`. Without a request, it only loads them.
     pub fn call(&mut self, schemas: &[&Source], request: &[Field<'_>]) -> Result<Reply, String> {
         if self.failures >= FAILURES_MAX {

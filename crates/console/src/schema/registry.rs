@@ -53,6 +53,12 @@ pub struct LookupBudget {
     time: Duration,
 }
 
+impl LookupBudget {
+    pub fn exhaust(&mut self) {
+        self.count = LOOKUPS_MAX;
+    }
+}
+
 #[derive(Clone)]
 pub enum LookupError {
     /// The registry does not have the id.

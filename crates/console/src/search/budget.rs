@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 const CONCURRENT_MAX: usize = 2;
 /// A fetch costs at least this much, which bounds the number of requests per second.
 const FETCH_BYTES_MIN: usize = 32 << 10;
+/// A few bytes of a batch can take long to decode, so others get their turns after this much of that work.
+const DECODED_BYTES_MAX: usize = 8 << 20;
 /// The scheduler gives a thread with this value a tenth of a normal thread's weight.
 const NICE: i32 = 10;
 
@@ -30,6 +32,7 @@ pub struct Turn<'a> {
     budget: &'a Budget,
     began: Instant,
     pub bytes: usize,
+    decoded_bytes: usize,
 }
 
 impl Budget {
@@ -43,6 +46,11 @@ impl Budget {
     }
 
     pub fn take_turn(&self) -> Turn<'_> {
+        self.await_turn();
+        Turn { budget: self, began: Instant::now(), bytes: 0, decoded_bytes: 0 }
+    }
+
+    fn await_turn(&self) {
         let mut state = self.state();
         let ticket = state.tickets;
         state.tickets += 1;
@@ -55,13 +63,28 @@ impl Budget {
         state.next += 1;
         state.running += 1;
         self.changed.notify_all();
-        Turn { budget: self, began: Instant::now(), bytes: 0 }
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let cost = Duration::from_secs_f64(self.bytes.max(FETCH_BYTES_MIN) as f64 / self.budget.bytes_per_second);
+        self.end(self.bytes + self.decoded_bytes);
+    }
+}
+
+impl Turn<'_> {
+    /// Charges the work on a record in addition to `bytes`.
+    pub fn add_decoding(&mut self, bytes: usize) {
+        self.decoded_bytes += bytes;
+        if self.decoded_bytes > DECODED_BYTES_MAX {
+            self.end(self.decoded_bytes);
+            self.budget.await_turn();
+            (self.began, self.decoded_bytes) = (Instant::now(), 0);
+        }
+    }
+
+    fn end(&self, bytes: usize) {
+        let cost = Duration::from_secs_f64(bytes.max(FETCH_BYTES_MIN) as f64 / self.budget.bytes_per_second);
         let mut state = self.budget.state();
         state.free_at = state.free_at.max(self.began) + cost;
         state.running -= 1;

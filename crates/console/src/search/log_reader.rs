@@ -249,7 +249,7 @@ impl Fetch<'_> {
         mut take: impl FnMut(&Record<'_>) -> Work,
     ) -> Result<ReadProgress, ReadError> {
         let mut progress = ReadProgress { next_offset: self.offset, bytes_in_range: 0, skipped: None };
-        let (mut unpacker, mut work) = (Unpacker::new(self.memory), 0);
+        let (mut unpacker, mut work, mut all_decoding) = (Unpacker::new(self.memory), 0, 0);
         for batch in Batches::new(&self.batches.bytes) {
             let batch = batch?;
             progress.next_offset = progress.next_offset.max(batch.header.next_offset().0);
@@ -262,7 +262,10 @@ impl Fetch<'_> {
             }
             batch.verify_crc()?;
             let skipped = unpacker.for_each(&batch, |record| {
-                work += RECORD_COST + size(record) + if wanted.contains(&record.offset.0) { take(record)? } else { 0 };
+                let decoding = if wanted.contains(&record.offset.0) { take(record)? } else { 0 };
+                self.turn.add_decoding(decoding);
+                all_decoding += decoding;
+                work += RECORD_COST + size(record) + decoding;
                 Ok(())
             })?;
             if let Some(shortage) = skipped {
@@ -270,7 +273,7 @@ impl Fetch<'_> {
                     Some((batch.header.base_offset.0..batch.header.next_offset().0.min(wanted.end), shortage));
                 work += TURN_BYTES_MAX + self.memory.account.limit() / 2;
             }
-            self.turn.bytes = work.max(self.batches.bytes.len());
+            self.turn.bytes = (work - all_decoding).max(self.batches.bytes.len());
             // Highly compressed batches would otherwise make one turn arbitrarily long.
             if work > TURN_BYTES_MAX {
                 progress.bytes_in_range = progress.bytes_in_range.max(work);
@@ -302,7 +305,7 @@ impl Fetch<'_> {
                 batch.verify_crc()?;
                 let outcome = outcomes.get(&batch.header.base_offset).copied();
                 let skipped = unpacker.for_each(&batch, |record| {
-                    self.turn.bytes += if offsets.contains(&record.offset.0) { take(record, outcome)? } else { 0 };
+                    self.turn.add_decoding(if offsets.contains(&record.offset.0) { take(record, outcome)? } else { 0 });
                     Ok(())
                 })?;
                 skipped.map_or(Ok(()), Err)?;
