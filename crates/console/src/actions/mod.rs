@@ -138,6 +138,13 @@ pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response
             (report["changes"], report["change_count"]) = (action.changes.into(), action.change_count.into());
             Response::json(report)
         }
+        // The client words the timeout of a retry as if it had sent nothing.
+        Err(ActionError(status, why)) if !is_dry_run && (status.starts_with("502") || why.contains("timed out")) => {
+            Response::error(
+                status,
+                &format!("{}. The change may have been made, or may still take effect.", why.trim_end_matches('.')),
+            )
+        }
         Err(ActionError(status, why)) => Response::error(status, &why),
     }
 }

@@ -147,6 +147,11 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
     }
     // The ends are read after the offsets, so an active group is never ahead of them.
     let ranges = ranges(&mut client, &states).map_err(text)?;
+    let topics = BTreeSet::from_iter(ranges.keys().map(|(topic, _)| topic.as_str()));
+    let stalled = client.stalled_topics(topics);
+    for state in states.iter_mut().filter(|state| !stalled.is_disjoint(&state.topics)) {
+        state.summary.gap.get_or_insert_with(|| "more records may wait for in-sync replicas".into());
+    }
     let groups = states.into_iter().map(|state| state.into_lag(&client, &ranges)).collect();
     Ok(Survey { groups, omissions })
 }

@@ -145,7 +145,8 @@ impl<'a, 't> Mover<'a, 't> {
         if !others.is_empty() {
             self.terminal.line(format_args!("These other moves go on: {others}."));
         }
-        self.warn_of_cancellations(&running(&survey));
+        let (asks, mut warnings) = (self.asks, BTreeSet::new());
+        self.warn_of_cancellations(&running(&survey), &mut warnings);
         if !self.confirm("Cancel?")? {
             return Ok(false);
         }
@@ -154,6 +155,13 @@ impl<'a, 't> Mover<'a, 't> {
         let mut cancelled = 0;
         for _ in 0..CANCEL_ROUNDS_MAX {
             survey = self.surveyor.survey(&mut self.client).map_err(survey::explain)?;
+            // An ISR may have changed while the question waited.
+            while self.warn_of_cancellations(&running(&survey), &mut warnings) && asks {
+                self.asks = true;
+                self.confirm("Cancel all the same?")
+                    .map_err(|_| "The remaining moves go on, and no further ones start.")?;
+                survey = self.surveyor.survey(&mut self.client).map_err(survey::explain)?;
+            }
             cancelled += self.cancel_moves(&running(&survey))?;
             std::thread::sleep(CANCEL_WATCH);
             let later = self.surveyor.survey(&mut self.client).map_err(survey::explain)?;
@@ -174,17 +182,22 @@ impl<'a, 't> Mover<'a, 't> {
             .to_owned())
     }
 
-    fn warn_of_cancellations(&mut self, selected: &[PartitionState]) {
+    /// Returns whether there was a warning that is not among the `earlier` ones.
+    fn warn_of_cancellations(&mut self, selected: &[PartitionState], earlier: &mut BTreeSet<String>) -> bool {
+        let count = earlier.len();
         let topics: BTreeSet<String> = selected.iter().map(|p| p.topic.clone()).collect();
         let min_isr = self.client.min_isr(&Vec::from_iter(topics)).unwrap_or_default();
         for p in selected {
             let replicas = NodeId::to_wire(&[&p.replicas[..], &p.removing].concat());
             let (isr, adding) = (NodeId::to_wire(&p.isr), NodeId::to_wire(&p.adding));
             let cancellation = Cancellation { replicas: &replicas, isr: &isr, adding: &adding };
-            if let Some(warning) = cancellation.warning(&p.name(), min_isr.get(&p.topic).copied()) {
+            if let Some(warning) = cancellation.warning(&p.name(), min_isr.get(&p.topic).copied())
+                && earlier.insert(warning.clone())
+            {
                 self.terminal.error(warning);
             }
         }
+        earlier.len() > count
     }
 
     /// Returns the number of reassignments that were still running.
