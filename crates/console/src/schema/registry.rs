@@ -79,7 +79,9 @@ impl LookupError {
         match self {
             LookupError::Missing => format!("the schema registry does not have schema {id}"),
             LookupError::OverBudget => {
-                format!("schema {id} was not looked up, because the records name too many schemas")
+                format!(
+                    "schema {id} was not looked up, because the records name too many schemas or take too long to decode"
+                )
             }
             LookupError::Failed(why) => why.clone(),
         }

@@ -3,8 +3,10 @@
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// This many fetches are read and scanned at once. With two, a stalled broker does not stop the other searches.
+/// This many fetches are read and scanned at once.
 const CONCURRENT_MAX: usize = 2;
+/// A fetch that takes longer waits for a quota or a frozen broker, and does not count until it returns.
+const FETCH_TIME_MAX: Duration = Duration::from_millis(250);
 /// A fetch costs at least this much, which bounds the number of requests per second.
 const FETCH_BYTES_MIN: usize = 32 << 10;
 /// A few bytes of a batch can take long to decode, so others get their turns after this much of that work.
@@ -23,6 +25,8 @@ struct State {
     /// The ticket whose turn is next.
     next: u64,
     running: usize,
+    /// The start of each running turn's fetch that has not returned, oldest first.
+    fetches: Vec<Instant>,
     /// The rate has covered all earlier turns at this time.
     free_at: Instant,
 }
@@ -37,7 +41,7 @@ pub struct Turn<'a> {
 
 impl Budget {
     pub fn new(bytes_per_second: i64) -> Budget {
-        let state = Mutex::new(State { tickets: 0, next: 0, running: 0, free_at: Instant::now() });
+        let state = Mutex::new(State { tickets: 0, next: 0, running: 0, fetches: Vec::new(), free_at: Instant::now() });
         Budget { bytes_per_second: bytes_per_second.max(1) as f64, state, changed: Condvar::new() }
     }
 
@@ -55,10 +59,17 @@ impl Budget {
         let ticket = state.tickets;
         state.tickets += 1;
         loop {
-            let must_wait = |state: &mut State| state.next != ticket || state.running >= CONCURRENT_MAX;
-            state = self.changed.wait_while(state, must_wait).unwrap_or_else(PoisonError::into_inner);
-            let Some(debt) = state.free_at.checked_duration_since(Instant::now()) else { break };
-            state = self.changed.wait_timeout(state, debt).unwrap_or_else(PoisonError::into_inner).0;
+            state =
+                self.changed.wait_while(state, |state| state.next != ticket).unwrap_or_else(PoisonError::into_inner);
+            let stalled = state.fetches.partition_point(|began| began.elapsed() >= FETCH_TIME_MAX);
+            let wait = match state.running - stalled < CONCURRENT_MAX {
+                true => state.free_at.checked_duration_since(Instant::now()),
+                false => Some(
+                    FETCH_TIME_MAX.saturating_sub(state.fetches.get(stalled).map_or(Duration::ZERO, Instant::elapsed)),
+                ),
+            };
+            let Some(wait) = wait else { break };
+            state = self.changed.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
         }
         state.next += 1;
         state.running += 1;
@@ -73,6 +84,13 @@ impl Drop for Turn<'_> {
 }
 
 impl Turn<'_> {
+    pub fn fetch<T>(&mut self, fetch: impl FnOnce() -> T) -> T {
+        let began = *self.budget.state().fetches.push_mut(Instant::now());
+        let result = fetch();
+        self.budget.state().fetches.extract_if(.., |other| *other == began).next();
+        result
+    }
+
     /// Charges the work on a record in addition to `bytes`.
     pub fn add_decoding(&mut self, bytes: usize) {
         self.decoded_bytes += bytes;
@@ -111,6 +129,16 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
+
+    #[test]
+    fn fetches_that_hang_do_not_keep_others_from_their_turn() {
+        let budget = Budget::new(1 << 30);
+        let running = budget
+            .take_turn()
+            .fetch(|| budget.take_turn().fetch(|| budget.take_turn().fetch(|| budget.state().running)));
+        assert_eq!(running, CONCURRENT_MAX + 1);
+        assert!(budget.state().fetches.is_empty());
+    }
 
     #[test]
     fn all_searches_share_the_rate_and_two_run_at_once() {

@@ -223,7 +223,7 @@ impl<'a, S: RecordSource> LogReader<'a, S> {
     pub fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<Fetch<'a>, ReadError> {
         self.memory.account.check()?;
         let mut turn = self.budget.take_turn();
-        let batches = self.source.fetch(partition, offset, max_bytes)?;
+        let batches = turn.fetch(|| self.source.fetch(partition, offset, max_bytes))?;
         let bytes = &batches.bytes;
         self.memory.keep_fetched(bytes.len());
         (self.bytes, turn.bytes) = (self.bytes + bytes.len(), bytes.len());
