@@ -288,9 +288,21 @@ mod tests {
         // Some prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        let untiered = LoadReport { tiered: Vec::new(), ..report };
+        let unflagged = LoadReport { has_orphaned_logs: false, ..report };
+        let untiered = LoadReport { tiered: Vec::new(), ..unflagged.clone() };
         let old = LoadReport { remote_problems: Vec::new(), ..untiered.clone() };
         let older = LoadReport { damaged: Vec::new(), ..old.clone() };
-        assert_eq!(accepted, [LoadReport { gaps: None, ..older.clone() }, older, old.clone(), old, untiered]);
+        assert_eq!(
+            accepted,
+            [
+                LoadReport { gaps: None, ..older.clone() },
+                older,
+                old.clone(),
+                old,
+                untiered,
+                unflagged.clone(),
+                unflagged
+            ]
+        );
     }
 }

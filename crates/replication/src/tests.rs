@@ -278,6 +278,8 @@ fn a_follower_that_left_the_isr_must_fetch_before_it_rejoins() {
     );
     assert_eq!(one.poll_isr(&|_| Some(7), later), None);
     fetch(&mut one, &mut two, 2, 7, later);
+    assert_eq!(one.poll_isr(&|_| Some(7), later), None, "it has not confirmed b yet");
+    fetch(&mut one, &mut two, 2, 7, later);
     assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower is back").isr, [(NodeId(1), 7), (NodeId(2), 7)]);
 }
 

@@ -216,7 +216,8 @@ fn a_creation_that_needs_several_batches_happens_completely_or_not_at_all() {
         let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != active).collect();
         others.iter().for_each(|id| cluster.kill(*id));
         cluster.send(active, ApiKey::CreateTopics, 7, &request);
-        cluster.run(100);
+        // A request of this size first waits for 35 turns.
+        cluster.run(300);
         cluster.restart_changed(&[active], |_, disk| {
             let path = Path::new("/data/__cluster_metadata-0/00000000000000000000.log");
             let bytes = disk.read(path).expect("memory");
