@@ -7,13 +7,50 @@ use protocol::error::ErrorCode;
 use protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use protocol::messages::{AccessControlEntryRecord, DescribeAclsRequest, DescribeAclsResponse};
 use protocol::wire::{Str, Uuid};
-use security::acl::{Acl, AclFilter, AclIndex, Host};
+use security::acl::{Acl, AclFilter, AclIndex, Host, MATCH};
 
 /// Invariant: `index` holds exactly the ACLs of `by_id`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Acls {
     by_id: BTreeMap<Uuid, Arc<Acl>>,
     index: AclIndex,
+}
+
+/// Narrows the ACLs that each of a request's filters is compared with. All lists are in the order of the ids.
+pub(crate) struct AclSearch<'a> {
+    all: Vec<Entry<'a>>,
+    /// The entries by resource name, and by principal.
+    indexes: Option<[BTreeMap<&'a str, Vec<Entry<'a>>>; 2]>,
+}
+
+type Entry<'a> = (Uuid, &'a Acl);
+
+impl<'a> AclSearch<'a> {
+    /// This many passes over all ACLs cost as much as the indexes.
+    pub const PASSES_MAX: usize = 8;
+
+    pub fn new(acls: &'a Acls, filters: usize) -> AclSearch<'a> {
+        let index = |key: fn(&Acl) -> &str| {
+            let mut index = BTreeMap::<_, Vec<_>>::new();
+            acls.iter().for_each(|entry| index.entry(key(entry.1)).or_default().push(entry));
+            index
+        };
+        let indexes =
+            (filters > Self::PASSES_MAX).then(|| [index(|acl| &acl.resource_name), index(|acl| &acl.principal)]);
+        AclSearch { all: acls.iter().collect(), indexes }
+    }
+
+    /// The result includes every ACL that the filter matches.
+    pub fn candidates(&self, filter: &AclFilter<'_>) -> &[Entry<'a>] {
+        let keys = [filter.resource_name.filter(|_| filter.pattern_type != MATCH), filter.principal];
+        let lists = self
+            .indexes
+            .iter()
+            .flatten()
+            .zip(keys)
+            .filter_map(|(index, key)| Some(index.get(key?).map_or(&[][..], Vec::as_slice)));
+        lists.min_by_key(|list| list.len()).unwrap_or(&self.all)
+    }
 }
 
 impl Acls {
@@ -116,4 +153,46 @@ pub(crate) fn record_of(id: Uuid, acl: &Acl) -> AccessControlEntryRecord<'static
 
 fn own(text: &str) -> Str<'static> {
     Str::Owned(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_narrows_the_candidates_and_keeps_every_match() {
+        let mut acls = Acls::default();
+        for number in 0..24 {
+            acls.insert(&AccessControlEntryRecord {
+                id: Uuid::reserved(number),
+                resource_type: 2,
+                resource_name: ["*", "a", "ab"][usize::from(number % 3)].into(),
+                pattern_type: 3 + (number / 12) as i8,
+                principal: format!("User:{}", number % 4).into(),
+                ..Default::default()
+            });
+        }
+        let search = AclSearch::new(&acls, usize::MAX);
+        for (resource_name, principal) in
+            [(Some("ab"), None), (Some("abc"), Some("User:1")), (None, Some("User:2")), (None, None)]
+        {
+            for pattern_type in 1..=4 {
+                let filter = AclFilter { resource_name, principal, pattern_type, ..AclFilter::ALL };
+                assert!(
+                    search
+                        .candidates(&filter)
+                        .iter()
+                        .copied()
+                        .filter(|(_, acl)| filter.matches(acl))
+                        .eq(acls.matching(&filter))
+                );
+            }
+        }
+        assert_eq!(
+            search
+                .candidates(&AclFilter { resource_name: Some("a"), principal: Some("User:1"), ..AclFilter::ALL })
+                .len(),
+            6
+        );
+    }
 }

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 use coordinator::partition_of;
 use metadata::MetadataImage;
-use metadata::image::Topic;
 use protocol::api::ApiKey;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
+use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
 
 use super::{Peers, Target};
@@ -86,19 +86,22 @@ const DECODED_BYTES_MAX: usize = 64 << 10;
 
 /// The leaders that the response would name.
 fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeSet<NodeId> {
-    let of_topic = |topic: &Topic| topic.partitions.values().map(|p| p.leader).collect::<Vec<_>>();
     // Nearly every broker leads a partition and fenced ones are not probed, so scanning all partitions is not worth it.
     let all = || image.brokers.keys().copied().collect();
-    let named = |names: Vec<&str>| -> Vec<NodeId> {
-        names.into_iter().filter_map(|name| image.topic(name)).flat_map(of_topic).collect()
+    let id_of = |name: &str| image.topic_ids.get(name).copied();
+    // A request can repeat a large topic thousands of times.
+    let of_topics = |ids: BTreeSet<Uuid>| {
+        ids.iter()
+            .filter_map(|id| image.topics.get(id))
+            .flat_map(|topic| topic.partitions.values().map(|p| p.leader))
+            .collect()
     };
     match cx.reply.key {
         _ if body.len() > DECODED_BYTES_MAX => all(),
         ApiKey::Metadata => match cx.decode::<MetadataRequest<'_>>(body).map(|request| request.topics) {
             Ok(Some(topics)) => {
-                let by_id = topics.iter().filter_map(|topic| image.topics.get(&topic.topic_id));
-                let names = topics.iter().filter_map(|topic| topic.name.as_deref()).collect();
-                named(names).into_iter().chain(by_id.flat_map(of_topic)).collect()
+                let named = topics.iter().filter_map(|topic| id_of(topic.name.as_deref()?));
+                of_topics(named.chain(topics.iter().map(|topic| topic.topic_id)).collect())
             }
             Ok(None) => all(),
             Err(_) => BTreeSet::new(),
@@ -115,7 +118,7 @@ fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeS
         }
         _ => match cx.decode::<DescribeTopicPartitionsRequest<'_>>(body) {
             Ok(request) if request.topics.is_empty() => all(),
-            Ok(request) => named(request.topics.iter().map(|t| t.name.as_ref()).collect()).into_iter().collect(),
+            Ok(request) => of_topics(request.topics.iter().filter_map(|topic| id_of(&topic.name)).collect()),
             Err(_) => BTreeSet::new(),
         },
     }

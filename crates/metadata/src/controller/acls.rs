@@ -12,8 +12,11 @@ use security::Principal;
 use security::acl::{ANY, Acl, AclFilter, CLUSTER_NAME, Host, MATCH, Operation, PatternType, Permission, ResourceType};
 
 use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, outcome, own, refused};
-use crate::acls::record_of;
+use crate::acls::{AclSearch, record_of};
 use crate::features::MetadataVersion;
+
+/// The node pauses for about 0.1 s for each million comparisons of a filter with an ACL.
+const COMPARISONS_MAX: usize = 2_000_000;
 
 impl Controller {
     /// An ACL that already exists is not created again.
@@ -42,20 +45,32 @@ impl Controller {
 
     pub fn delete_acls(&mut self, request: &DeleteAclsRequest<'_>) -> ControllerResult<DeleteAclsResponse<'static>> {
         let (mut deleted, mut matches) = (BTreeSet::new(), 0);
+        let (search, mut comparisons) = (AclSearch::new(&self.image.acls, request.filters.len()), 0);
         let mut filter_results = Vec::with_capacity(request.filters.len());
         for wanted in &request.filters {
             let mut result = DeleteAclsFilterResult { error_message: None, ..Default::default() };
             match filter_of(wanted) {
                 Err(error) => (result.error_code, result.error_message) = outcome(Err(error)),
                 Ok(filter) => {
-                    for (id, acl) in self.image.acls.matching(&filter) {
+                    let candidates = search.candidates(&filter);
+                    comparisons += candidates.len();
+                    if comparisons > COMPARISONS_MAX && request.filters.len() > AclSearch::PASSES_MAX {
+                        return refuse_all(
+                            request,
+                            format!("the filters need over {COMPARISONS_MAX} comparisons: send fewer at a time"),
+                        );
+                    }
+                    for &(id, acl) in candidates.iter().filter(|(_, acl)| filter.matches(acl)) {
                         deleted.insert(id);
                         result.matching_acls.push(matching(acl));
                         // The response repeats an ACL for each filter that matches it.
                         matches += 1;
                         if deleted.len() > RECORDS_MAX_PER_OPERATION || matches > 3 * RECORDS_MAX_PER_OPERATION {
                             // A client could mistake a partial result for a complete one, so nothing is deleted.
-                            return too_many(request);
+                            let why = format!(
+                                "one request may delete at most {RECORDS_MAX_PER_OPERATION} ACLs: narrow the filters"
+                            );
+                            return refuse_all(request, why);
                         }
                     }
                 }
@@ -69,8 +84,7 @@ impl Controller {
     }
 }
 
-fn too_many(request: &DeleteAclsRequest<'_>) -> ControllerResult<DeleteAclsResponse<'static>> {
-    let why = format!("one request may delete at most {RECORDS_MAX_PER_OPERATION} ACLs: narrow the filters");
+fn refuse_all(request: &DeleteAclsRequest<'_>, why: String) -> ControllerResult<DeleteAclsResponse<'static>> {
     let (error_code, error_message) = outcome(Err(ApiError::new(ErrorCode::InvalidRequest, why)));
     let result = DeleteAclsFilterResult { error_code, error_message, ..Default::default() };
     refused(DeleteAclsResponse { filter_results: vec![result; request.filters.len()], ..Default::default() })
