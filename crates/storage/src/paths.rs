@@ -1,4 +1,4 @@
-//! Compares paths. `std` parses all their components, which takes ten times as long as comparing their bytes.
+//! Compares paths. `std` parses all their components, which is slower than comparing their bytes.
 
 use std::path::Path;
 
