@@ -4,8 +4,8 @@
 use testing::LimitedNode;
 
 const ELEMENTS: [usize; 2] = [400, 4_000];
-/// These repeat the description of a large group. More copies would reach the limit of a response, which hides how the work grows.
-const GROUP_COPIES: [usize; 2] = [40, 400];
+/// These repeat a large description. More copies take callgrind minutes, and reach the limit of a response, which hides how the work grows.
+const COPIES: [usize; 2] = [4, 40];
 
 /// Prints one line for each request: its elements and its description. `only` selects those whose description contains it.
 pub fn run(only: &str) {
@@ -14,8 +14,9 @@ pub fn run(only: &str) {
         // Long names cost the same at both sizes, and take callgrind long.
         let all = LimitedNode::requests(has_rights).into_iter().map(|extreme| (extreme.to_string(), extreme));
         for (name, extreme) in all.filter(|(name, _)| name.contains(only) && !name.ends_with("LongNames")) {
-            let repeats_group = name.contains("GroupDescribe ") && name.ends_with("groupIds Repeated");
-            for elements in if repeats_group { GROUP_COPIES } else { ELEMENTS } {
+            let repeats = |api: &str, list: &str| name.contains(api) && name.ends_with(&format!(" {list} Repeated"));
+            let is_large = repeats("GroupDescribe ", "groupIds") || repeats("DescribeConfigs ", "resources");
+            for elements in if is_large { COPIES } else { ELEMENTS } {
                 let frame = node.frame(&extreme, elements);
                 counted(&mut node, frame);
                 println!("{elements} {extreme}{}", if has_rights { "" } else { " without rights" });

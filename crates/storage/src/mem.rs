@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::{DirEntry, Disk, DiskFile, FileRef, OpenMode};
 use crate::disposal::Permit;
-use crate::paths::is_within;
+use crate::paths::{is_child, is_within};
 use contents::Contents;
 
 type File = Arc<Mutex<Contents>>;
@@ -83,18 +83,19 @@ impl Tree {
             self.synced_names.remove(&from);
             self.synced_names.insert(to, file);
         }
-        // Few names change between two syncs, and comparing paths by their components is slow.
-        let [synced, current] = [&self.synced_names, &self.files].map(|names| {
-            let files =
-                Tree::files_in(names, dir).map(|(path, file)| ((path.as_os_str(), Arc::as_ptr(file)), (path, file)));
-            files.collect::<BTreeMap<_, _>>()
-        });
-        let only_in = |these: &BTreeMap<_, (&PathBuf, &File)>, those: &BTreeMap<_, _>| -> Vec<(PathBuf, File)> {
-            let changed = these.iter().filter(|(key, _)| !those.contains_key(*key));
-            changed.map(|(_, (path, file))| (path.to_path_buf(), Arc::clone(file))).collect()
-        };
-        let (gone, new) = (only_in(&synced, &current), only_in(&current, &synced));
-        gone.iter().for_each(|(path, _)| _ = self.synced_names.remove(path));
+        // Few names change between two syncs, and both lists are sorted.
+        let (mut gone, mut new) = (Vec::new(), Vec::new());
+        let mut synced = Tree::files_in(&self.synced_names, dir).peekable();
+        for (path, file) in Tree::files_in(&self.files, dir) {
+            while let Some((old, _)) = synced.next_if(|(old, _)| old.as_os_str() != path.as_os_str() && *old < path) {
+                gone.push(old.clone());
+            }
+            if !synced.next_if(|(old, _)| *old == path).is_some_and(|(_, old)| Arc::ptr_eq(old, file)) {
+                new.push((path.clone(), Arc::clone(file)));
+            }
+        }
+        gone.extend(synced.map(|(path, _)| path.clone()));
+        gone.iter().for_each(|path| _ = self.synced_names.remove(path));
         self.synced_names.extend(new);
     }
 
@@ -125,10 +126,6 @@ impl Drop for MemLock {
     fn drop(&mut self) {
         self.tree.lock().expect("not poisoned").locks.remove(&self.path);
     }
-}
-
-fn is_child(path: &Path, dir: &Path) -> bool {
-    path.parent().is_some_and(|parent| parent.as_os_str() == dir.as_os_str() || parent == dir)
 }
 
 fn not_found(path: &Path) -> io::Error {
@@ -430,7 +427,8 @@ impl Disk for MemDisk {
                 modified_ms: contents.modified_ms,
             });
         }
-        for dir in &tree.dirs {
+        let later = tree.dirs.range::<Path, _>((Bound::Excluded(path), Bound::Unbounded));
+        for dir in later.take_while(|dir| is_within(dir, path)) {
             if is_child(dir, path) {
                 out.push(DirEntry {
                     name: dir.file_name().unwrap_or_default().to_string_lossy().into(),

@@ -15,6 +15,17 @@ pub(crate) fn is_within(path: &Path, base: &Path) -> bool {
     }
 }
 
+/// Equals `path.parent() == Some(dir)`.
+pub(crate) fn is_child(path: &Path, dir: &Path) -> bool {
+    let (long, short) = (path.as_os_str().as_encoded_bytes(), dir.as_os_str().as_encoded_bytes());
+    match long.strip_prefix(short).filter(|_| !short.is_empty()) {
+        Some([b'/', first, between @ .., last]) if !matches!((first, last), (b'/' | b'.', _) | (_, b'/' | b'.')) => {
+            !between.contains(&b'/')
+        }
+        _ => path.parent() == Some(dir),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -25,6 +36,8 @@ mod tests {
         let all: std::collections::BTreeSet<String> = (0..625).map(spell).collect();
         for (path, base) in all.iter().flat_map(|path| all.iter().map(move |base| (Path::new(path), Path::new(base)))) {
             assert_eq!(is_within(path, base), path.starts_with(base), "{path:?} in {base:?}");
+            let joined = base.join(path);
+            assert_eq!(is_child(&joined, base), joined.parent() == Some(base), "{joined:?} in {base:?}");
         }
     }
 }

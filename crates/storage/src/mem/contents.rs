@@ -60,7 +60,8 @@ impl Contents {
         self.cached_flips.retain(|(position, _)| !(at..end).contains(position));
         self.bad_blocks.retain(|block| *block < at as u64 || (end as u64) < block + BLOCK_BYTES);
         if self.data.len() < end {
-            self.data.resize(end, 0);
+            // Unoptimized, `resize` writes one byte at a time.
+            self.data.append(&mut vec![0; end - self.data.len()]);
         }
         self.data[at..end].copy_from_slice(bytes);
         self.len = self.len.max(end as u64);
