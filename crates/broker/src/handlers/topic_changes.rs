@@ -207,9 +207,10 @@ fn take_undeletable(
         ..Default::default()
     };
     let mut denied = Vec::new();
-    let names = request.topic_names.iter().map(|name| name.to_string());
-    let names = once(names.chain(request.topics.iter().filter_map(|topic| Some(topic.name.as_ref()?.to_string()))));
-    let ids = once(request.topics.iter().map(|topic| topic.topic_id));
+    // The controller refuses an entry with both a name and an id before it looks for duplicates, so that is no duplicate here.
+    let valid = || request.topics.iter().filter(|topic| topic.name.is_some() == topic.topic_id.is_zero());
+    let names = request.topic_names.iter().chain(valid().filter_map(|topic| topic.name.as_ref()));
+    let (names, ids) = (once(names.map(|name| name.to_string())), once(valid().map(|topic| topic.topic_id)));
     let mut is_kept = |name: &str| {
         let is_kept = !names.contains(name) || may_delete_named(name);
         denied.extend((!is_kept).then(|| refused(Some(name), Uuid::ZERO)));
