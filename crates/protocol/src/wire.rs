@@ -381,7 +381,12 @@ impl<'a> Reader<'a> {
             Ok(text) => Cow::Borrowed(text),
             Err(_) => {
                 self.charge(len.saturating_mul(3))?;
-                Cow::Owned(utf8_as_in_java(bytes))
+                let text = utf8_as_in_java(bytes);
+                // Every decoded string has to fit a record and a response again.
+                if text.len() > i16::MAX as usize {
+                    return Err(DecodeError::BadLength(text.len() as i64));
+                }
+                Cow::Owned(text)
             }
         }))
     }

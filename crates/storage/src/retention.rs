@@ -254,7 +254,8 @@ impl Log {
                 self.keep_segment(base)?;
             }
             let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason)?;
-            self.pending_deletions.extend(pending.map(|file| (now.mono_ms + self.config.file_delete_delay_ms, file)));
+            self.pending_deletions
+                .extend(pending.map(|file| (now.mono_ms.saturating_add(self.config.file_delete_delay_ms), file)));
         }
         if self.first_segment_base() > oldest {
             self.cancel_cleaning();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
-use protocol::records::{Batch, BatchChecksum, BatchHeader, HEADER_LEN};
+use protocol::records::{Batch, BatchChecksum, BatchHeader, HEADER_LEN, LOG_OVERHEAD, Scratch};
 use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::FileRef;
@@ -269,6 +269,24 @@ impl Scanner {
             None => true,
         };
         Ok(is_short && self.next_intact(from)?.is_none())
+    }
+
+    /// Whether `inner` lies inside a batch at `from` whose write was interrupted. A batch that is found there is a record's value.
+    pub(crate) fn is_inside_torn_batch(&mut self, from: u64, inner: u64) -> io::Result<bool> {
+        let Some(header) = BatchHeader::parse(self.bytes_at(from, HEADER_LEN)?).ok().filter(|it| !it.is_old()) else {
+            return Ok(false);
+        };
+        let end = from + header.size() as u64;
+        if !(from + HEADER_LEN as u64..end).contains(&inner) || (end <= self.end && !self.is_zero_from(end - 8)?) {
+            return Ok(false);
+        }
+        // Only the length is damaged if the batch is complete before `inner`. A producer can forge the checksum of a part, but not its records.
+        let mut bytes = self.bytes_at(from, (inner - from) as usize)?.to_vec();
+        let length = (bytes.len() - LOG_OVERHEAD) as i32;
+        bytes[8..LOG_OVERHEAD].copy_from_slice(&length.to_be_bytes());
+        let has_records =
+            |batch: Batch<'_>| batch.records(&mut Scratch::default()).is_ok_and(|mut all| all.all(|it| it.is_ok()));
+        Ok(!Batch::parse(&bytes).is_ok_and(|batch| batch.verify_crc().is_ok() && has_records(batch)))
     }
 
     /// Summarizes everything from a position on, and counts the bytes of the intact batches. None of them belongs below `floor`.

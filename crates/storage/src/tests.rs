@@ -736,3 +736,15 @@ fn closing_a_log_syncs_only_unflushed_changes() {
     log.truncate_fully_and_start_at(Offset(0), NOW).expect("memory");
     assert_eq!(close(log), Err(()), "a power loss would bring the old records back");
 }
+
+#[test]
+fn the_batches_in_the_value_of_a_torn_batch_do_not_join_the_log() {
+    let mut outer = BatchBuilder::new(BatchSpec { base_offset: Offset(1), ..Default::default() });
+    outer.append(0, None, Some(&[batch_at(1_000), batch_at(1_001), vec![1; 100]].concat()), &[]);
+    let whole = [batch_at(0), outer.build()].concat();
+    for padding in [0, 500] {
+        let disk = MemDisk::new();
+        put(&disk, "00000000000000000000.log", &[&whole[..whole.len() - 50], &vec![0; padding]].concat());
+        assert_eq!(open(&disk, &small_segments(), Evidence::SameBoot).end_offset(), Offset(1));
+    }
+}

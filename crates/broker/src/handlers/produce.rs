@@ -119,7 +119,7 @@ fn refuse_all(
 ) -> Option<ErrorCode> {
     let is_transactional = |piece: &PartitionRecords| {
         let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
-        BatchHeader::parse(bytes).is_ok_and(|header| header.has_producer_id() && header.is_transactional())
+        BatchHeader::parse(bytes).is_ok_and(|header| header.has_transactional_flag())
     };
     let may_write = |id: &str| rights.may(Operation::Write, ResourceType::TransactionalId, id);
     if pieces.iter().any(is_transactional) && !request.transactional_id.as_deref().is_some_and(may_write) {

@@ -36,7 +36,7 @@ pub(super) fn begin_verifications(
         let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
         // A malformed batch is rejected later.
         let Ok(header) = BatchHeader::parse(bytes) else { continue };
-        if !header.has_producer_id() || !header.is_transactional() {
+        if !header.is_transactional() {
             continue;
         }
         let of_batch = (header.producer_id, header.producer_epoch);

@@ -132,7 +132,12 @@ impl BatchHeader {
         if self.attributes & LOG_APPEND_TIME != 0 { TimestampType::LogAppendTime } else { TimestampType::CreateTime }
     }
 
+    /// A batch without a producer id belongs to no transaction whatever its flag says, because no marker could end that.
     pub fn is_transactional(&self) -> bool {
+        self.has_transactional_flag() && self.has_producer_id()
+    }
+
+    pub fn has_transactional_flag(&self) -> bool {
         self.attributes & TRANSACTIONAL != 0
     }
 

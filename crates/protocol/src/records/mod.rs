@@ -178,9 +178,16 @@ impl<'a> Batch<'a> {
         'a: 's,
     {
         let payload = self.bytes.get(HEADER_LEN..).ok_or(RecordError::Incomplete)?;
-        match self.header.compression()? {
-            Compression::None => Ok(payload),
-            codec => scratch.unpack_produced(codec, payload),
+        let bytes = match self.header.compression()? {
+            Compression::None => return Ok(payload),
+            codec => scratch.unpack_produced(codec, payload)?,
+        };
+        // A cleaner gives the records new timestamp deltas, and has to be able to read the result.
+        const RECORD_GROWTH_MAX: usize = 10;
+        let count = (self.header.records_count.unsigned_abs() as usize).min(bytes.len());
+        match bytes.len() + RECORD_GROWTH_MAX * count {
+            ..=DECOMPRESSED_BYTES_MAX => Ok(bytes),
+            _ => Err(RecordError::ExpandsBeyond(DECOMPRESSED_BYTES_MAX)),
         }
     }
 }

@@ -187,8 +187,15 @@ pub fn validate(
     if header.is_control() {
         return Err(invalid("clients may not write control records"));
     }
+    if header.has_transactional_flag() && !header.has_producer_id() {
+        return Err(invalid("a transactional batch needs a producer id"));
+    }
     if header.has_producer_id() && (header.base_sequence < 0 || header.producer_epoch < 0) {
         return Err(invalid("a batch with a producer id needs an epoch and a sequence"));
+    }
+    if header.base_sequence < -1 {
+        // DIFFERS: Kafka accepts any sequence in a batch without a producer id. Zwirn reserves those below −1 for the placeholders of lost records.
+        return Err(invalid("the sequence of a batch must not be below -1"));
     }
     let last = match summary.filter(|summary| summary.satisfies(rules)) {
         Some(summary) => summary.latest,

@@ -220,7 +220,7 @@ impl Log {
         let failed = |error| StorageError { path: dir.clone(), error };
         self.on_segments_rewritten((base, 0), new.old[new.old.len() - 1]);
         let pending = disposal::replace_segments(&*self.disk, &dir, &new.old).map_err(failed)?;
-        let due_ms = now.mono_ms + self.config.file_delete_delay_ms;
+        let due_ms = now.mono_ms.saturating_add(self.config.file_delete_delay_ms);
         self.pending_deletions.extend(pending.into_iter().map(|file| (due_ms, file)));
         let (mut created_ms, mut modified_ms) = (now.wall_ms, now.wall_ms);
         for old in &new.old {

@@ -580,3 +580,15 @@ fn a_power_failure_keeps_the_marker_for_which_a_value_was_dropped() {
         assert_eq!(open(Arc::new(disk), Evidence::Unknown).end_offset(), Offset(3), "seed {seed}");
     }
 }
+
+#[test]
+fn a_transactional_flag_without_a_producer_id_hides_no_later_key() {
+    let mut log = Log::create(Arc::new(MemDisk::new()), Path::new(DIR), None, config(), at(0)).expect("memory");
+    put(&mut log, Producer { transactional: true, ..NO_PRODUCER }, Compression::None, &[("other", Some("v"))]);
+    put_one(&mut log, "k", Some("old"));
+    put_one(&mut log, "k", None);
+    roll(&mut log);
+    log.on_high_watermark(Offset(3));
+    assert!(clean(&mut log, at(0)).expect("memory"));
+    assert_eq!(records(&mut log).len(), 2);
+}

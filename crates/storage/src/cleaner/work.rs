@@ -439,6 +439,10 @@ impl Output {
         if self.headers.iter().any(|h| h.last_offset() - self.segment.base_offset > i64::from(i32::MAX)) {
             return Err(io::Error::other("the segment's offsets exceed the range of its index"));
         }
+        // A batch grows if its producer has compressed it better than the cleaner does.
+        if u64::from(self.segment.size) + self.bytes.len() as u64 > i32::MAX as u64 {
+            return Err(io::Error::other("the cleaned segment would exceed 2 GiB"));
+        }
         self.segment.append((&[], (&self.bytes).into()), &self.headers, &self.config)?;
         self.unthrottled_bytes += self.bytes.len() as u64;
         self.bytes.clear();

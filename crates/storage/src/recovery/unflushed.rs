@@ -192,6 +192,10 @@ impl Log {
             let Some(found) = found.filter(|f| f.at > walk.position && f.header.partition_leader_epoch >= epoch) else {
                 break;
             };
+            let may_be_torn = options.evidence != Evidence::CleanShutdown && walk.next_offset >= options.recovery_point;
+            if may_be_torn && scanner.is_inside_torn_batch(walk.position, found.at)? {
+                break;
+            }
             holes.push((walk.position, walk.next_offset..found.first_offset.max(walk.next_offset + 1)));
             // Readers verify what the position cache does not cover.
             segment.retire();

@@ -120,7 +120,7 @@ fn batch_line(batch: &Batch<'_>, position: u64, options: Options, terminal: &mut
         header.producer_id,
         header.producer_epoch,
         header.partition_leader_epoch,
-        header.is_transactional(),
+        header.has_transactional_flag(),
         header.is_control(),
     );
     let what = if header.is_old() { format!("offset: {}", header.last_offset()) } else { of_format_2 };
