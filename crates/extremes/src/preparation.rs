@@ -15,6 +15,8 @@ pub const TOPIC: &str = "t";
 const PARTITIONS: i32 = 20;
 const PRODUCERS: i64 = 50;
 const ACLS: usize = 50;
+/// These give the client rights on all topics, but only from other hosts.
+const HOST_ACLS: usize = 1_000;
 
 fn frame<R: Request>(request: &R, version: i16) -> Vec<u8> {
     encode_request(R::KEY, version, 0, Some("extremes"), request).expect("the request fits its version").split_off(4)
@@ -66,7 +68,14 @@ pub fn preparation() -> Vec<Vec<u8>> {
         permission_type: 3,
         ..Default::default()
     };
-    let acls = CreateAclsRequest { creations: (0..ACLS).map(acl).collect(), ..Default::default() };
+    let host_acl = |number: usize| AclCreation {
+        resource_name: "*".into(),
+        principal: "User:ANONYMOUS".into(),
+        host: format!("2001:db8::{number}").into(),
+        ..acl(number)
+    };
+    let creations = (0..ACLS).map(acl).chain((0..HOST_ACLS).map(host_acl)).collect();
+    let acls = CreateAclsRequest { creations, ..Default::default() };
     let produce = |producer_id| {
         let part =
             PartitionProduceData { records: Some(Records::Inline(batch(producer_id).into())), ..Default::default() };

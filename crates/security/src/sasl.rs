@@ -125,6 +125,13 @@ impl Server {
                 };
                 Ok(Step::Ask(question))
             }
+            Server::Asked { user, token: None, scram } if !scram.is_current(|of| (users.scram)(of, &user).ok()) => {
+                Err(Refusal {
+                    user: Some(user),
+                    why: "the credential was changed or deleted during the login",
+                    told: None,
+                })
+            }
             Server::Asked { user, token, scram } => match scram.check(message) {
                 Ok(answer) => Ok(Step::Success { user, token, answer }),
                 Err(scram::WRONG_PASSWORD) if token.is_some() => {
@@ -324,6 +331,13 @@ mod tests {
             _ => Err("there is no such token"),
         };
         let users = Users { plain: &BTreeMap::new(), scram: &find, tokens: &tokens };
+        let password = Password::new("right".into());
+        let login =
+            Login { mechanism: Mechanism::Scram(mechanism), user: "alice".to_owned(), password, by_token: false };
+        let mut paused = Server::New(login.mechanism);
+        paused.step(&login.begin("c").1, "s", &users).unwrap();
+        let refusal = paused.step(b"", "s", &Users { scram: &|_, _| Err("deleted"), ..users }).unwrap_err();
+        assert!(refusal.why.contains("during the login"));
         let talk = |user: &str, password: &str, by_token: bool| {
             let mechanism = Mechanism::Scram(mechanism);
             let password = Password::new(password.into());

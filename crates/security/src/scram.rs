@@ -145,6 +145,11 @@ pub struct Server {
 pub const WRONG_PASSWORD: &str = "the password is wrong";
 
 impl Server {
+    /// Whether `look_up` still returns the credential with which the login began.
+    pub fn is_current(&self, look_up: impl Fn(Mechanism) -> Option<Credential>) -> bool {
+        look_up(self.mechanism).is_some_and(|current| current.stored_key == self.credential.stored_key)
+    }
+
     /// `nonce` is the server's half, printable and without commas. It also returns the server's first message.
     pub fn new(mechanism: Mechanism, hello: Hello, credential: Credential, nonce: &str) -> (Server, Vec<u8>) {
         let nonce = format!("{}{nonce}", hello.nonce);

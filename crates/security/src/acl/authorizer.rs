@@ -96,9 +96,8 @@ impl Judge<'_> {
         let Some(acls) = self.acls else { return Verdict { is_allowed: false, reason: Reason::NotReady } };
         let resource_type = resource_type as i8;
         let held = self.own.into_iter().chain(self.everybodys);
-        let concerned = held.flat_map(|held| held.covering(resource_type, name));
         let mut allowing = None;
-        for acl in concerned.filter(|acl| acl.host.covers(self.address)) {
+        for acl in held.flat_map(|held| held.covering_from(self.address, resource_type, name)) {
             let is_denial = acl.permission != Permission::Allow as i8;
             if is_denial && covers_operation(acl, operation) {
                 return Verdict { is_allowed: false, reason: Reason::Acl(acl.clone()) };

@@ -41,6 +41,15 @@ impl Host {
         self.text == WILDCARD || self.network.is_some_and(|network| network.contains(address))
     }
 
+    /// Orders hosts by the length of their prefix, and then by its bits.
+    pub(super) fn sort_key(&self) -> (u32, u128) {
+        match self.network {
+            Some(Network { address, prefix_bits }) => prefix_of(address, prefix_bits),
+            None if self.text == WILDCARD => (0, 0),
+            None => (0, 1),
+        }
+    }
+
     /// Returns the addresses at which [`Host::covers`] changes: the first one of the network, and the first one after it.
     pub(super) fn bounds(&self) -> impl Iterator<Item = IpAddr> {
         self.network.into_iter().flat_map(|Network { address, prefix_bits }| match address {
@@ -54,6 +63,15 @@ impl Host {
             }
         })
     }
+}
+
+/// The [`Host::sort_key`] of the network with this many bits that contains the address.
+pub(super) fn prefix_of(address: IpAddr, prefix_bits: u32) -> (u32, u128) {
+    let bits = match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
+        IpAddr::V6(address) => address.to_bits(),
+    };
+    (prefix_bits, bits.checked_shr(128 - prefix_bits).unwrap_or(0))
 }
 
 impl Network {

@@ -1,10 +1,12 @@
 //! Indexes ACLs by principal and by resource name.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
 
+use super::host::prefix_of;
 use super::{Acl, PatternType, WILDCARD};
 
 /// Maps each pattern of one resource type to a value.
@@ -67,13 +69,38 @@ fn is_prefixed(acl: &Acl) -> bool {
     acl.pattern_type == PatternType::Prefixed as i8
 }
 
-/// The ACLs of one principal, by resource type.
+/// Finds an ACL, or its place, among those of one principal and pattern.
+fn position(sorted: &[Arc<Acl>], acl: &Acl) -> Result<usize, usize> {
+    sorted.binary_search_by(|known| (known.host.sort_key(), &**known).cmp(&(acl.host.sort_key(), acl)))
+}
+
+/// Returns runs that have all ACLs whose host covers the address. A long list takes one search for each length of a network's prefix.
+fn runs_for(mut sorted: &[Arc<Acl>], address: IpAddr) -> impl Iterator<Item = &[Arc<Acl>]> {
+    const SCANNED_MAX: usize = 16;
+    std::iter::from_fn(move || {
+        if sorted.len() <= SCANNED_MAX {
+            return Some(std::mem::take(&mut sorted)).filter(|rest| !rest.is_empty());
+        }
+        let key = prefix_of(address, sorted[0].host.sort_key().0);
+        let alike = sorted.split_off(..sorted.partition_point(|acl| acl.host.sort_key().0 == key.0))?;
+        let from = &alike[alike.partition_point(|acl| acl.host.sort_key() < key)..];
+        Some(&from[..from.iter().take_while(|acl| acl.host.sort_key() == key).count()])
+    })
+}
+
+/// The ACLs of one principal, by resource type. Those of a pattern are sorted by host.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct PrincipalAcls(BTreeMap<i8, Patterns<Vec<Arc<Acl>>>>);
 
 impl PrincipalAcls {
     pub fn covering(&self, resource_type: i8, name: &str) -> impl Iterator<Item = &Arc<Acl>> {
         self.0.get(&resource_type).into_iter().flat_map(move |patterns| patterns.covering(name)).flatten()
+    }
+
+    /// Like [`PrincipalAcls::covering`], without the ACLs for other hosts.
+    pub fn covering_from(&self, address: IpAddr, resource_type: i8, name: &str) -> impl Iterator<Item = &Arc<Acl>> {
+        let lists = self.0.get(&resource_type).into_iter().flat_map(move |patterns| patterns.covering(name));
+        lists.flat_map(move |list| runs_for(list, address)).flatten().filter(move |acl| acl.host.covers(address))
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Arc<Acl>> {
@@ -100,17 +127,20 @@ impl AclIndex {
     pub fn add(&mut self, acl: Arc<Acl>) {
         self.counts.entry(acl.resource_type).or_default().change(&acl, |count| *count += 1);
         let held = self.by_principal.entry(acl.principal.clone()).or_default();
-        held.0.entry(acl.resource_type).or_default().change(&acl, |known| known.push(acl.clone()));
+        held.0.entry(acl.resource_type).or_default().change(&acl, |known| {
+            let (Ok(at) | Err(at)) = position(known, &acl);
+            known.insert(at, acl.clone());
+        });
     }
 
     /// Removes one ACL that equals `acl`.
     pub fn remove(&mut self, acl: &Acl) {
         let Some(held) = self.by_principal.get_mut(&acl.principal) else { return };
         let Some(patterns) = held.0.get_mut(&acl.resource_type) else { return };
-        let Some(at) = patterns.of(acl).and_then(|known| known.iter().position(|known| **known == *acl)) else {
+        let Some(at) = patterns.of(acl).and_then(|known| position(known, acl).ok()) else {
             return;
         };
-        patterns.change(acl, |known| drop(known.swap_remove(at)));
+        patterns.change(acl, |known| drop(known.remove(at)));
         if patterns.of(acl).is_some_and(Vec::is_empty) {
             patterns.remove(acl);
         }
@@ -132,7 +162,7 @@ impl AclIndex {
 
     pub fn contains(&self, acl: &Acl) -> bool {
         let patterns = self.by_principal.get(&acl.principal).and_then(|held| held.0.get(&acl.resource_type));
-        patterns.and_then(|patterns| patterns.of(acl)).is_some_and(|known| known.iter().any(|known| **known == *acl))
+        patterns.and_then(|patterns| patterns.of(acl)).is_some_and(|known| position(known, acl).is_ok())
     }
 
     pub(super) fn of(&self, principal: &str) -> Option<&PrincipalAcls> {

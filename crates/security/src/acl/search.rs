@@ -22,7 +22,11 @@ impl Authorizer {
             addresses(acls, name, &[held]).into_iter().any(|at| has(at, held))
                 && addresses(acls, name, &[gained, lacked]).into_iter().any(|at| has(at, gained) && !has(at, lacked))
         };
-        acls.principals().chain([EVERYBODY]).filter(is_match).min()
+        let has_own = |principal: &&str| {
+            let covers = |(_, kind, name): Right<'_>| acls.of(principal)?.covering(kind as i8, name).next().map(drop);
+            [held, gained, lacked].into_iter().find_map(covers).is_some()
+        };
+        acls.principals().filter(has_own).chain([EVERYBODY]).filter(is_match).min()
     }
 }
 

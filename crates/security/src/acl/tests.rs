@@ -215,3 +215,19 @@ fn an_address_has_all_rights_only_if_no_host_restricts_it() {
     assert!(has_all("a", "10.0.0.1") && has_all("b", "11.0.0.1"));
     assert!(!has_all("a", "11.0.0.1") && !has_all("b", "10.0.0.2") && !has_all("b", "::ffff:10.0.0.2"));
 }
+
+#[test]
+fn a_long_list_of_hosts_and_networks_yields_exactly_those_that_cover_an_address() {
+    let numbered = (0..60).flat_map(|n| {
+        [format!("10.0.0.{n}"), format!("10.0.0.{}/{}", 4 * n, n % 33), format!("a00::{n}/{}", 128 - 2 * n)]
+    });
+    let hosts = numbered.chain(["*", "name", "::/0", "::ffff:10.0.0.7", "a00::5"].map(str::to_owned));
+    let all = BTreeSet::from_iter(hosts.map(|host| acl(&format!("+User:a READ foo@{host}"))));
+    let mut index = AclIndex::default();
+    all.iter().for_each(|acl| index.add(acl.clone()));
+    for address in (0..256).flat_map(|n| [format!("10.0.0.{n}"), format!("{n}.0.0.1"), format!("a00::{n}")]) {
+        let address = address.parse().unwrap();
+        let found = BTreeSet::from_iter(index.of("User:a").unwrap().covering_from(address, TOPIC as i8, "foo"));
+        assert_eq!(found, all.iter().filter(|acl| acl.host.covers(address)).collect(), "{address}");
+    }
+}
