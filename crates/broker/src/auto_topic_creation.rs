@@ -20,6 +20,7 @@ use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
 pub(crate) use self::streams::{Creation, StreamsTopicCreation};
+use crate::gateway::{Client, Context};
 use crate::world::World;
 
 /// The minimum interval between log lines for the same topic and reason.
@@ -37,7 +38,21 @@ pub(crate) struct AutoTopicCreation {
     pub streams: StreamsTopicCreation,
     under_way: BTreeSet<String>,
     refused: BTreeMap<String, Refusal>,
-    unsent: Vec<CreateTopicsRequest<'static>>,
+    unsent: Vec<(CreateTopicsRequest<'static>, Option<Creator>)>,
+}
+
+/// The client in whose name a topic is created, so that the controller applies its permissions and its quota.
+pub(crate) struct Creator {
+    pub client: Client,
+    pub client_id: String,
+}
+
+impl Creator {
+    /// Returns `None` for a request of this node.
+    pub fn of(cx: &Context, client_id: &str) -> Option<Creator> {
+        let client = Client { peer: cx.peer, principal: cx.principal.clone()? };
+        Some(Creator { client, client_id: client_id.to_owned() })
+    }
 }
 
 #[derive(Debug)]
@@ -51,6 +66,10 @@ struct Refusal {
 impl AutoTopicCreation {
     /// Queues a CreateTopics request for the topics that are not under way yet. The client gets an error meanwhile and retries.
     pub fn request(&mut self, names: Vec<String>, config: &NodeConfig) {
+        self.request_as(None, names, config);
+    }
+
+    pub fn request_as(&mut self, creator: Option<Creator>, names: Vec<String>, config: &NodeConfig) {
         let mut topics = Vec::new();
         for name in names {
             let has_capacity = is_system_topic(&name) || self.under_way.len() < UNDER_WAY_MAX;
@@ -59,7 +78,8 @@ impl AutoTopicCreation {
             }
         }
         if !topics.is_empty() {
-            self.unsent.push(CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() });
+            self.unsent
+                .push((CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() }, creator));
         }
     }
 
@@ -68,11 +88,12 @@ impl AutoTopicCreation {
         if self.under_way.len() < UNDER_WAY_MAX && self.under_way.insert(name.clone()) {
             let configs = [("errors.deadletterqueue.group.enable", "true"), ("message.timestamp.type", "CreateTime")];
             let topics = vec![new_topic(name, -1, -1, configs.map(|(key, value)| (key, value.to_owned())).into())];
-            self.unsent.push(CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() });
+            self.unsent
+                .push((CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() }, None));
         }
     }
 
-    pub fn take_requests(&mut self) -> Vec<CreateTopicsRequest<'static>> {
+    pub fn take_requests(&mut self) -> Vec<(CreateTopicsRequest<'static>, Option<Creator>)> {
         std::mem::take(&mut self.unsent)
     }
 
@@ -89,6 +110,9 @@ impl AutoTopicCreation {
             let code = ErrorCode::from_i16(topic.error_code);
             if matches!(code, ErrorCode::None | ErrorCode::TopicAlreadyExists) {
                 self.refused.remove(name);
+                continue;
+            }
+            if code == ErrorCode::NotController {
                 continue;
             }
             let why = topic.error_message.as_deref().unwrap_or(code.name()).to_owned();
@@ -149,7 +173,7 @@ impl AutoTopicCreation {
     pub fn check(&self) {
         assert!(self.unsent.is_empty(), "the node sends each request at once");
         assert!(self.under_way.iter().filter(|name| !is_system_topic(name)).count() <= UNDER_WAY_MAX);
-        assert!(self.refused.len() <= TOPICS_MAX);
+        assert!(self.refused.keys().filter(|name| !is_system_topic(name)).count() <= TOPICS_MAX);
         self.streams.check();
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use coordinator::RegexQuery;
 
+use crate::authorization::Requester;
 use crate::client_queues::ClientQueues;
 use crate::effect::{ConnId, PatternMatch};
 use crate::gateway::ReplyTo;
@@ -13,7 +14,7 @@ use crate::limits::ClientKey;
 const CLIENT_QUERIES_MAX: usize = 100;
 
 pub(crate) enum PatternQuery {
-    Subscription(Box<RegexQuery>),
+    Subscription(Box<RegexQuery>, Option<Requester>),
     Listing(Box<UnfilteredList>, Box<PatternMatch>),
 }
 

@@ -95,7 +95,7 @@ pub(crate) enum OnCommit {
 }
 
 impl OnCommit {
-    fn group(&self) -> &str {
+    pub fn group(&self) -> &str {
         match self {
             OnCommit::Group { group, .. }
             | OnCommit::Assign { group, .. }

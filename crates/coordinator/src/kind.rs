@@ -86,3 +86,12 @@ pub(crate) trait GroupKind {
     /// Asserts the group's invariants.
     fn check(&self);
 }
+
+/// The topics of all subscriptions. Most members have the same one, and comparing it is quicker than adding it.
+pub(crate) fn union<'a>(subscriptions: impl Iterator<Item = &'a BTreeSet<String>>) -> BTreeSet<&'a str> {
+    let (mut topics, mut previous) = (BTreeSet::new(), None);
+    for names in subscriptions.filter(|names| previous.replace(*names) != Some(names)) {
+        topics.extend(names.iter().map(String::as_str));
+    }
+    topics
+}

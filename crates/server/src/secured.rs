@@ -141,6 +141,8 @@ pub struct TlsContexts {
     loaded: BTreeMap<String, Loaded>,
     tried: BTreeMap<String, Source>,
     is_looking: bool,
+    /// The running check has settings that a reload has replaced.
+    is_look_outdated: bool,
     look_ms: i64,
     warn_ms: i64,
 }
@@ -199,6 +201,12 @@ impl TlsContexts {
         KeyReload { listeners: listeners.collect(), of_pages: config.zwirn_http_tls_listener.to_uppercase() }
     }
 
+    /// Loads changed settings on the calling thread.
+    pub fn reload(&mut self, config: &NodeConfig) {
+        self.is_look_outdated = self.is_looking;
+        self.adopt(self.look(config).run());
+    }
+
     /// Schedules the periodic check. `is_urgent` is set after a configuration change.
     pub fn keep(&mut self, config: &NodeConfig, workers: &Workers, now_ms: i64, is_urgent: bool) {
         if config.tls.is_empty() || self.is_looking || (now_ms < self.look_ms && !is_urgent) {
@@ -224,6 +232,12 @@ impl TlsContexts {
 
     pub fn found(&mut self, found: Vec<ReloadedKeys>) {
         self.is_looking = false;
+        if !std::mem::take(&mut self.is_look_outdated) {
+            self.adopt(found);
+        }
+    }
+
+    fn adopt(&mut self, found: Vec<ReloadedKeys>) {
         for ReloadedKeys { name, source, loaded } in found {
             let old = self.loaded.get(&name);
             let is_good = |new: &Loaded| old.map_or(Ok(()), |old| new.check_expiry(old, &name, &source.keys));

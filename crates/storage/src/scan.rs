@@ -277,7 +277,9 @@ impl Scanner {
             return Ok(false);
         };
         let end = from + header.size() as u64;
-        if !(from + HEADER_LEN as u64..end).contains(&inner) || (end <= self.end && !self.is_zero_from(end - 8)?) {
+        // The kernel interrupts a write between two pages. In a file of any other length, the batch's own length is damaged.
+        let is_short = if end > self.end { self.end.is_multiple_of(BLOCK_BYTES) } else { self.is_zero_from(end - 8)? };
+        if !is_short || !(from + HEADER_LEN as u64..end).contains(&inner) {
             return Ok(false);
         }
         // Only the length is damaged if the batch is complete before `inner`. A producer can forge the checksum of a part, but not its records.

@@ -8,8 +8,7 @@ use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
-use super::{CREATE_TIMEOUT_MS, UNDER_WAY_MAX};
-use crate::gateway::Client;
+use super::{CREATE_TIMEOUT_MS, Creator, UNDER_WAY_MAX};
 
 /// The controller refuses a request for more partitions. Further topics follow with the next heartbeat.
 const PARTITIONS_PER_REQUEST_MAX: i64 = 10_000;
@@ -31,7 +30,7 @@ pub(crate) struct StreamsTopicCreation {
     under_way: BTreeSet<String>,
     /// The controller's message for a topic, and the time of the next attempt.
     failures: BTreeMap<String, (String, i64)>,
-    unsent: Option<(Creation, CreateTopicsRequest<'static>, Option<Client>)>,
+    unsent: Option<(Creation, CreateTopicsRequest<'static>, Option<Creator>)>,
 }
 
 impl StreamsTopicCreation {
@@ -40,7 +39,7 @@ impl StreamsTopicCreation {
     pub fn request(
         &mut self,
         missing: &[CreatableTopic<'static>],
-        requester: Option<Client>,
+        requester: Option<Creator>,
         retry_ms: i64,
         now: Now,
     ) -> Option<String> {
@@ -69,7 +68,7 @@ impl StreamsTopicCreation {
     }
 
     /// The node calls this after each heartbeat.
-    pub fn take_request(&mut self) -> Option<(Creation, CreateTopicsRequest<'static>, Option<Client>)> {
+    pub fn take_request(&mut self) -> Option<(Creation, CreateTopicsRequest<'static>, Option<Creator>)> {
         self.unsent.take()
     }
 

@@ -1,7 +1,9 @@
 //! Translates the shards' events and state into what `zwirn why` reads.
 
+use std::collections::BTreeSet;
+
 use chronicle::{EventKind, Query, Repeats};
-use coordinator::{GroupShard, Position, RebalanceEvent, ShardEvent};
+use coordinator::{GroupShard, ID_BYTES_MAX, Position, RebalanceEvent, ShardEvent};
 
 use super::Coordinators;
 use crate::world::World;
@@ -53,6 +55,11 @@ impl Coordinators {
         let now_ms = world.now.wall_ms;
         let open = self.transactions.runtime.loaded_shards().flat_map(|shard| shard.open_transactions());
         let open = open.filter(|(_, _, start_ms, _)| now_ms.saturating_sub(*start_ms) >= OPEN_MS_MIN);
+        let mut id_bytes = 0;
+        let open = open.filter(|(id, ..)| {
+            id_bytes += id.len();
+            id.len() <= ID_BYTES_MAX || id_bytes <= CONDITIONS_MAX * ID_BYTES_MAX
+        });
         let open = open.map(|(id, producer_id, start_ms, timeout_ms)| EventKind::OpenTransaction {
             transactional_id: id.to_owned(),
             producer_id,
@@ -102,12 +109,13 @@ impl Coordinators {
     /// The groups with members come first. Retention can overtake the others too.
     fn offsets_of_all_groups(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
         let groups = self.serving_groups().flat_map(|shard| shard.summaries().map(move |summary| (shard, summary)));
+        let topics = BTreeSet::from_iter(query.topics.iter().map(String::as_str));
+        let has_topic = |topic: &str| topics.is_empty() || topics.contains(topic);
         let groups =
-            groups.filter(|(_, group)| group.members > 0 || group.offsets().any(|(topic, ..)| query.has_topic(topic)));
+            groups.filter(|(_, group)| group.members > 0 || group.offsets().any(|(topic, ..)| has_topic(topic)));
         let mut groups: Vec<_> = groups.collect();
         groups.sort_by_key(|(_, group)| group.members == 0);
-        let is_wanted =
-            |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if query.has_topic(topic));
+        let is_wanted = |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if has_topic(topic));
         let (mut offsets, mut examined, mut work) = (Vec::new(), 0, 0);
         for (shard, group) in groups.iter().take(GROUPS_MAX) {
             if offsets.len() > CONDITIONS_MAX || work > POSITIONS_MAX {

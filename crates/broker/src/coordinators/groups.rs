@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
-use coordinator::{Footprint, ID_BYTES_MAX, RegexQuery, Response, Sender, Token, partition_of};
+use coordinator::{ID_BYTES_MAX, RegexQuery, Response, Sender, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
@@ -26,6 +26,8 @@ use crate::world::World;
 
 /// A small request can write a large record or get a large assignment. A client must retry while this much of them waits for replication.
 const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
+/// One DeleteGroups request deletes groups until they had this many offsets. The client retries the others.
+const DELETED_OFFSETS_MAX: usize = 20_000;
 
 pub(crate) struct Waiting {
     reply: ReplyTo,
@@ -206,7 +208,7 @@ impl Coordinators {
         self.groups.delete_next += 1;
         let mut results = Vec::with_capacity(names.len());
         let (mut sender, mut left) = (self.sender(world), 0);
-        let (mut must_wait, mut has_changed) = (false, true);
+        let (mut must_wait, mut has_changed, mut offsets) = (false, true, 0);
         for (index, name) in names.into_iter().enumerate() {
             let partition = self.group_partition(&name, world);
             // Both checks visit all shards.
@@ -215,12 +217,13 @@ impl Coordinators {
                 must_wait = self.must_wait(sender);
             }
             let shard = self.groups.runtime.peek(partition);
-            let code = if must_wait {
+            let code = if must_wait || offsets >= DELETED_OFFSETS_MAX {
                 ErrorCode::CoordinatorLoadInProgress
             } else if shard.is_some_and(|shard| shard.lacks_group(&name)) {
                 ErrorCode::GroupIdNotFound
             } else {
                 let change = shard.and_then(|shard| OffsetChange::of_group_deletion(&name, shard, &by));
+                offsets += change.as_ref().map_or(0, |change| change.partition_count());
                 let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)), change };
                 match self.groups.runtime.call(partition, waiting) {
                     Ok((shard, token)) => {
@@ -255,12 +258,15 @@ impl Coordinators {
         let events = self.groups.runtime.take_events().into_iter();
         self.outcomes.extend(events.map(|event| Outcome::Event(to_event(event))));
         self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());
-        for query in self.groups.runtime.take_driven().into_iter().flat_map(|(_, shard)| shard.take_regex_queries()) {
-            let client = self.memory.latest_caller(StateKind::Group, Footprint::key_of(&query.group));
-            self.outcomes.push(Outcome::MatchRegex(client.unwrap_or_default(), Box::new(query)));
-        }
         self.answer_groups();
         busy
+    }
+
+    /// Hands the worker the regular expressions that the request has found due. They match only the topics that its client may describe.
+    pub fn match_regexes(&mut self, group: &str, cx: &Context, world: &World<'_>) {
+        for query in self.group_shard(group, world).map(GroupShard::take_regex_queries).unwrap_or_default() {
+            self.outcomes.push(Outcome::MatchRegex(Box::new(query), cx.requester()));
+        }
     }
 
     pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>, world: &World<'_>) {

@@ -55,7 +55,7 @@ impl CoordinatorMemory {
         }
     }
 
-    pub fn latest_caller(&self, kind: StateKind, key: u64) -> Option<ClientKey> {
+    fn latest_caller(&self, kind: StateKind, key: u64) -> Option<ClientKey> {
         self.callers.iter().find_map(|callers| callers.get(&(kind, key))).copied()
     }
 

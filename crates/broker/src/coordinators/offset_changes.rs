@@ -100,6 +100,10 @@ impl OffsetChange {
         Some(change)
     }
 
+    pub(super) fn partition_count(&self) -> usize {
+        self.offered
+    }
+
     /// Returns whether the partition is recorded. A partition that is added again keeps its first old offset.
     fn add(&mut self, (topic, id): (&str, Uuid), partition: i32, new: i64, old: impl FnOnce() -> i64) -> bool {
         self.offered += 1;

@@ -11,9 +11,9 @@ use storage::Guard;
 
 use super::transactions::CoordinatorOp;
 use super::verification::VerificationResults;
+use crate::authorization::Requester;
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
-use crate::limits::ClientKey;
 use crate::links::Outgoing;
 
 pub(crate) enum Outcome {
@@ -41,7 +41,7 @@ pub(crate) enum Outcome {
         result: Result<(), ErrorCode>,
     },
     /// Has a worker match a subscription. The result goes to `Coordinators::on_regex_matched`.
-    MatchRegex(ClientKey, Box<RegexQuery>),
+    MatchRegex(Box<RegexQuery>, Option<Requester>),
     /// Records an event for `zwirn why`.
     Event(EventKind),
 

@@ -109,8 +109,10 @@ impl Coordinators {
             return self.fail_verification(id, ErrorCode::CoordinatorNotAvailable, world);
         };
         let mut topics: Vec<AddPartitionsToTxnTopic<'static>> = Vec::new();
+        let mut positions = BTreeMap::new();
         for (topic, partition) in &verification.partitions {
-            match topics.iter_mut().find(|t| t.name == topic.as_str()) {
+            let count = topics.len();
+            match topics.get_mut(*positions.entry(topic).or_insert(count)) {
                 Some(known) => known.partitions.push(*partition),
                 None => topics.push(AddPartitionsToTxnTopic {
                     name: topic.clone().into(),

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use metadata::ConfigResource;
 use metadata::controller::{RECORDS_MAX_PER_OPERATION, requested_partitions};
 use metadata::image::Topic;
 use metadata::mirror::{Command, Wire};
@@ -16,12 +17,23 @@ use protocol::messages::*;
 use protocol::wire::Writer;
 use security::acl::{Operation, ResourceType};
 
-use crate::authorization::Rights;
+use crate::authorization::{Rights, config_resource};
 use crate::gateway::{Context, Head, ListSlice, ReplyTo};
 use crate::world::World;
 
 /// A part ends with the item that brings it to this many topics, partitions and settings.
 const PART_WEIGHT: usize = 500;
+/// Validating this many bytes of a list takes as long as one short setting.
+const VALUE_BYTES_PER_WEIGHT: usize = 128;
+
+/// Returns the identity and the weight of a resource in either kind of AlterConfigs.
+macro_rules! describe_resource {
+    ($resource:ident, $rights:expr, $world:expr) => {{
+        let (kind, name) = ($resource.resource_type, &$resource.resource_name);
+        let new = weight_of($resource.configs.iter().map(|config| config.value.as_deref()));
+        ((kind, name.clone()), new + stored_weight(kind, name, $rights, $world))
+    }};
+}
 
 pub(super) struct Parts {
     header: Vec<u8>,
@@ -60,7 +72,10 @@ impl Parts {
                 if new.sum::<usize>() > RECORDS_MAX_PER_OPERATION || Command::is_in(&request.unknown_tags) {
                     return None;
                 }
-                divide!(request.topics, |t| (t.name.clone(), requested_partitions(t, world.config) + t.configs.len()))
+                divide!(request.topics, |t| (
+                    t.name.clone(),
+                    requested_partitions(t, world.config) + weight_of(t.configs.iter().map(|c| c.value.as_deref()))
+                ))
             }
             ApiKey::CreatePartitions => {
                 let (mut request, mut all): (CreatePartitionsRequest<'_>, _) = (cx.decode(body).ok()?, 0);
@@ -87,11 +102,11 @@ impl Parts {
             }
             ApiKey::AlterConfigs => {
                 let mut request: AlterConfigsRequest<'_> = cx.decode(body).ok()?;
-                divide!(request.resources, |resource| (resource.resource_name.clone(), resource.configs.len()))
+                divide!(request.resources, |resource| describe_resource!(resource, &rights, world))
             }
             ApiKey::IncrementalAlterConfigs => {
                 let mut request: IncrementalAlterConfigsRequest<'_> = cx.decode(body).ok()?;
-                divide!(request.resources, |resource| (resource.resource_name.clone(), resource.configs.len()))
+                divide!(request.resources, |resource| describe_resource!(resource, &rights, world))
             }
             _ => return None,
         };
@@ -148,6 +163,18 @@ fn around_results(to: ReplyTo, throttle_ms: i32, count: usize) -> (Vec<u8>, &'st
     start.i32(throttle_ms);
     start.length(is_flexible, Some(count));
     (start.finish_inline().expect("the results came in frames"), no_tags)
+}
+
+fn weight_of<'a>(values: impl Iterator<Item = Option<&'a str>>) -> usize {
+    values.map(|value| 1 + value.map_or(0, str::len) / VALUE_BYTES_PER_WEIGHT).sum()
+}
+
+/// The controller validates all settings of a resource whenever one changes.
+fn stored_weight(kind: i8, name: &str, rights: &Rights<'_>, world: &World<'_>) -> usize {
+    let may_alter =
+        config_resource(kind, name).is_some_and(|(of, name)| rights.may_quietly(Operation::AlterConfigs, of, name));
+    let stored = world.image.configs.get(&ConfigResource { kind, name: name.to_owned() }).filter(|_| may_alter);
+    stored.into_iter().flatten().take(PART_WEIGHT).map(|(_, value)| value.len() / VALUE_BYTES_PER_WEIGHT).sum()
 }
 
 /// Returns at least two groups. Items with the same identity share one, because the controller refuses all of them.

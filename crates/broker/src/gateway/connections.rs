@@ -145,6 +145,11 @@ impl Connections {
         self.open.get(&conn)
     }
 
+    /// Returns the ids in ascending order.
+    pub fn select(&self, is_wanted: impl Fn(&Connection) -> bool) -> BTreeSet<ConnId> {
+        self.open.iter().filter(|(_, connection)| is_wanted(connection)).map(|(id, _)| *id).collect()
+    }
+
     pub fn get_mut(&mut self, conn: ConnId) -> Option<&mut Connection> {
         self.open.get_mut(&conn)
     }

@@ -3,6 +3,7 @@
 //! A client selects a mechanism with SaslHandshake. The mechanism's messages follow in SaslAuthenticate requests or,
 //! after handshake version 0, in bare frames without a header.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use metadata::config::SaslListener;
@@ -77,8 +78,7 @@ impl Session {
     /// Returns the reason why a request of this API is not allowed now, if any.
     pub(super) fn rejection_reason(&self, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
         let World { now, image, .. } = world;
-        // DIFFERS: Kafka keeps the connections of a revoked delegation token open. Zwirn closes each one at its next
-        // request.
+        // DIFFERS: Kafka keeps the connections of a revoked delegation token open. Zwirn closes them.
         let is_void = |token: &String| image.token_owner(token, now.wall_ms).is_err();
         let is_over = self.until_ms.is_some_and(|until_ms| until_ms < now.mono_ms);
         match (&self.stage, key) {
@@ -109,6 +109,17 @@ impl Gateway {
     /// Whether the client has authenticated or does not need to.
     pub fn is_authenticated(&self, conn: ConnId) -> bool {
         self.session(conn).is_none_or(Session::is_open)
+    }
+
+    /// The connections whose delegation token no longer exists. One of their requests may still wait for records.
+    pub fn revoked_connections(&self, world: &World<'_>) -> BTreeSet<ConnId> {
+        let is_void = |token: &String| world.image.token_owner(token, world.now.wall_ms).is_err();
+        self.connections
+            .select(|it| it.session.as_ref().is_some_and(|session| session.token.as_ref().is_some_and(is_void)))
+    }
+
+    pub fn connections_of(&self, listener: &str) -> BTreeSet<ConnId> {
+        self.connections.select(|it| self.connections.listener(Some(it.listener)) == Some(listener))
     }
 
     /// Fails the authentication with ILLEGAL_SASL_STATE if this request interrupts it, and returns whether it did.
@@ -377,13 +388,16 @@ impl Gateway {
         let listener = self.sasl_listener(conn, world).ok_or_else(no_exchange)?;
         let connection = self.connections.get_mut(conn).ok_or_else(no_exchange)?;
         let session = connection.session.as_mut().ok_or_else(no_exchange)?;
+        if user.len() > super::USER_BYTES_MAX {
+            return Err(Refusal { user: None, why: super::LONG_USER, told: None });
+        }
         let principal = Principal { by_token: token.is_some(), ..Principal::user(&user) };
         let is_renewal = session.login_mechanism.is_some();
         if is_renewal && connection.principal.name != principal.name {
             let told = Some("Cannot change principals during re-authentication");
             return Err(Refusal { user: Some(user), why: "it was another user before", told });
         }
-        let session_ms = listener.mechanisms.iter().find(|(other, _)| *other == mechanism).map_or(0, |(_, ms)| *ms);
+        let session_ms = listener.mechanisms.iter().find(|(other, _)| *other == mechanism).ok_or_else(no_exchange)?.1;
         let left_ms = ends_ms.map(|ends_ms| ends_ms.saturating_sub(world.now.wall_ms).max(1));
         let session_ms = match left_ms {
             Some(left_ms) if session_ms > 0 => session_ms.min(left_ms),

@@ -62,6 +62,10 @@ pub(crate) use reply::{Destination, ListSlice, LocalId, Reply, ReplyTo, applied_
 pub(crate) use request::{Context, Counter, Head, Verdict, client_id};
 pub(crate) use request_frame::{HeldRequest, RequestFrame};
 pub use telemetry::ClientSeries;
+
+/// A user's name has to fit into envelopes, records and error messages.
+const USER_BYTES_MAX: usize = 8 << 10;
+const LONG_USER: &str = "the user's name is longer than 8 KiB";
 pub use traffic::{TopicTraffic, Traffic};
 
 pub(crate) struct Gateway {
@@ -123,6 +127,9 @@ impl Gateway {
         let name = tls.principals.apply(subject).ok_or_else(|| {
             format!("no rule in ssl.principal.mapping.rules matches {subject}; DEFAULT matches every name")
         })?;
+        if name.len() > USER_BYTES_MAX {
+            return Err(LONG_USER.to_owned());
+        }
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.principal = Arc::new(Principal::user(&name));
         }

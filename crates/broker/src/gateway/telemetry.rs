@@ -13,7 +13,7 @@ use protocol::messages::{ApiVersionsRequest, PushTelemetryRequest};
 use protocol::records::{Compression, Scratch, decompress};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use regex_lite::Regex;
+use regex_lite::{Regex, RegexBuilder};
 
 use super::otlp::{self, Point};
 use super::request::client_id;
@@ -26,6 +26,8 @@ const SERIES_MAX: usize = 20_000;
 const INTERVAL_DEFAULT_MS: i64 = 300_000;
 /// The minimum time before a silent client is dropped, whatever its push interval.
 const EXPIRY_MIN_MS: i64 = 60_000;
+/// A compiled pattern may take this much, and 64 bytes for each of its own.
+const PATTERN_BYTES: usize = 32 << 10;
 const ALL: &str = "*";
 
 /// The client attributes that subscriptions match on.
@@ -65,17 +67,19 @@ impl Subscription {
             let value = configs.get(key).map(String::as_str).unwrap_or_default();
             value.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
         };
-        let pattern = |item: &String| {
-            let (param, pattern) = item.split_once('=')?;
+        let matches = items("match");
+        // As in Kafka, the last pattern for a parameter counts.
+        let patterns = matches.iter().filter_map(|item| item.split_once('=')).map(|(param, text)| (param.trim(), text));
+        let compile = |(param, pattern): (&str, &str)| {
             // The whole of the value must match.
-            let regex = Regex::new(&format!("^(?:{})$", pattern.trim())).ok();
-            Some((param.trim().to_owned(), regex))
+            let mut regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim()));
+            (param.to_owned(), regex.size_limit(PATTERN_BYTES + 64 * pattern.len()).build().ok())
         };
         let interval = configs.get("interval.ms").and_then(|value| value.trim().parse().ok());
         Self {
             metrics: items("metrics"),
             interval_ms: interval.unwrap_or(INTERVAL_DEFAULT_MS),
-            patterns: items("match").iter().filter_map(pattern).collect(),
+            patterns: BTreeMap::from_iter(patterns).into_iter().map(compile).collect(),
         }
     }
 
@@ -96,8 +100,9 @@ pub(crate) struct ClientSubscription {
 }
 
 struct Client {
-    wanted: ClientSubscription,
-    /// The version of the subscriptions that `wanted` was computed from.
+    subscription_id: i32,
+    interval_ms: i64,
+    /// The version of the subscriptions that these two were computed from.
     version: u64,
     asked_ms: Option<i64>,
     pushed_ms: Option<i64>,
@@ -132,7 +137,7 @@ impl Telemetry {
 
     pub fn apply_delta(&mut self, delta: &MetadataDelta, image: &MetadataImage) {
         let is_of_clients = |resource: &ConfigResource| resource.kind == ConfigResource::CLIENT_METRICS;
-        if delta.everything || delta.configs.iter().any(is_of_clients) {
+        if self.is_on && (delta.everything || delta.configs.iter().any(is_of_clients)) {
             self.update(image);
         }
     }
@@ -176,8 +181,10 @@ impl Telemetry {
             }
             let (expires_ms, series) =
                 self.clients.remove(&info.instance).map(|old| (old.expires_ms, old.series)).unwrap_or_default();
+            let wanted = self.wanted_of(info);
             let client = Client {
-                wanted: self.wanted_of(info),
+                subscription_id: wanted.id,
+                interval_ms: wanted.interval_ms,
                 version: self.version,
                 asked_ms: None,
                 pushed_ms: None,
@@ -191,7 +198,7 @@ impl Telemetry {
         }
         let client = self.clients.get_mut(&info.instance).expect("inserted above if it was not there");
         self.expiries.remove(&(client.expires_ms, info.instance));
-        client.expires_ms = now.mono_ms + (client.wanted.interval_ms * 3).max(EXPIRY_MIN_MS);
+        client.expires_ms = now.mono_ms + (client.interval_ms * 3).max(EXPIRY_MIN_MS);
         self.expiries.insert((client.expires_ms, info.instance));
         Ok(client)
     }
@@ -208,12 +215,14 @@ impl Telemetry {
         let client = self.client(info, now)?;
         let may_ask =
             matches!(client.last_error, ErrorCode::UnknownSubscriptionId | ErrorCode::UnsupportedCompressionType);
-        if !is_due(client.asked_ms.max(client.pushed_ms), client.wanted.interval_ms, now) && !may_ask {
+        if !is_due(client.asked_ms.max(client.pushed_ms), client.interval_ms, now) && !may_ask {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }
         client.asked_ms = Some(now.mono_ms);
         client.last_error = ErrorCode::None;
-        Ok(client.wanted.clone())
+        let (id, interval_ms) = (client.subscription_id, client.interval_ms);
+        // The list of metrics can be long, so no client keeps a copy.
+        Ok(ClientSubscription { id, interval_ms, ..self.wanted_of(info) })
     }
 
     /// Validates a PushTelemetry request without decoding its payload of `len` bytes.
@@ -232,12 +241,12 @@ impl Telemetry {
         let client = self.client(info, now)?;
         let was_terminating = std::mem::replace(&mut client.is_terminating, is_terminating);
         // A client that has just received its subscription may push at once.
-        let is_due = client.asked_ms > client.pushed_ms || is_due(client.pushed_ms, client.wanted.interval_ms, now);
+        let is_due = client.asked_ms > client.pushed_ms || is_due(client.pushed_ms, client.interval_ms, now);
         let error = if was_terminating {
             ErrorCode::InvalidRequest
         } else if !is_due && !is_terminating {
             ErrorCode::ThrottlingQuotaExceeded
-        } else if subscription != client.wanted.id {
+        } else if subscription != client.subscription_id {
             ErrorCode::UnknownSubscriptionId
         } else if !(0..=4).contains(&compression) {
             ErrorCode::UnsupportedCompressionType

@@ -12,7 +12,7 @@ use protocol::enums::config_resource_type::BROKER_LOGGER;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::DecodeError;
-use security::acl::Operation;
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
@@ -38,20 +38,19 @@ pub(crate) fn check(
     loggers: &mut Loggers,
 ) -> Result<(CheckedRequest, Option<Trial>), DecodeError> {
     let body = frame.get(body_at..).unwrap_or_default();
-    let found = match call.cx.reply.key {
-        ApiKey::AlterConfigs => Preprocessed::whole(call.world.image, file_config, &call.decode(body)?),
-        _ => Preprocessed::incremental(call.world.image, file_config, &call.decode(body)?),
-    };
-    let concerns_node = !found.loggers.is_empty() || found.tries.is_some() || !found.refused.is_empty();
-    let may_alter = concerns_node && call.authorize_cluster(Operation::AlterConfigs);
     // The controller refuses an unauthorized client, so the broker neither tries its values nor reveals why they fail.
-    let refused = found.refused.into_iter().filter(|_| may_alter);
+    let may_alter = call.rights().may_quietly(Operation::AlterConfigs, ResourceType::Cluster, CLUSTER_NAME);
+    let found = match call.cx.reply.key {
+        ApiKey::AlterConfigs if may_alter => Preprocessed::whole(call.world.image, file_config, &call.decode(body)?),
+        ApiKey::AlterConfigs => Preprocessed::default(),
+        _ => Preprocessed::incremental(call.world.image, file_config, &call.decode(body)?, may_alter),
+    };
     let mut decided: BTreeMap<usize, ConfigResult> =
-        refused.map(|(at, why)| (at, Err((ErrorCode::InvalidRequest, why)))).collect();
+        found.refused.into_iter().map(|(at, why)| (at, Err((ErrorCode::InvalidRequest, why)))).collect();
     if !found.loggers.is_empty() {
         let request: IncrementalAlterConfigsRequest<'_> = call.decode(body)?;
         for at in found.loggers {
-            let result = match may_alter {
+            let result = match call.authorize_cluster(Operation::AlterConfigs) {
                 true => loggers.alter(call.world.config.node_id, &request.resources[at], request.validate_only),
                 false => Err((
                     ErrorCode::ClusterAuthorizationFailed,
@@ -61,7 +60,7 @@ pub(crate) fn check(
             decided.insert(at, result);
         }
     }
-    let (tried, trial) = found.tries.filter(|_| may_alter).unzip();
+    let (tried, trial) = found.tries.unzip();
     let request = HeldRequest::new(call.cx, RequestFrame { frame, body_at });
     Ok((CheckedRequest { request, decided, tried: tried.unwrap_or_default() }, trial))
 }

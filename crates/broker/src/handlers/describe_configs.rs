@@ -20,6 +20,7 @@ use protocol::messages::{
 };
 use security::acl::{Operation, ResourceType};
 
+use super::lists::ITEM_BYTES;
 use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, config_resource, denial};
 use crate::gateway::Reply;
@@ -55,7 +56,7 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, 
         };
         match found {
             Ok(entries) => {
-                results.hidden_work += RESOURCE_WORK_BYTES;
+                results.hidden_work += RESOURCE_WORK_BYTES + stored_bytes(call, resource);
                 let shown = entries.into_iter().filter(|entry| is_wanted(&entry.name));
                 result.configs = shown.map(|e| config_result(e, &request)).collect();
             }
@@ -66,6 +67,14 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, 
         }
         result.write(if denied.is_some() { &mut results.last } else { &mut results.in_order }, call.version());
     }))
+}
+
+/// The size of the stored settings that describing a resource reads, whichever of them the client wants.
+fn stored_bytes(call: &Call<'_>, resource: &DescribeConfigsResource<'_>) -> usize {
+    let own = ConfigResource { kind: resource.resource_type, name: resource.resource_name.to_string() };
+    let read = [own].into_iter().chain((resource.resource_type == BROKER).then(ConfigResource::all_brokers));
+    let stored = read.filter_map(|resource| call.world.image.configs.get(&resource)).flatten();
+    stored.map(|(key, value)| ITEM_BYTES + key.len() + value.len()).sum()
 }
 
 pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {

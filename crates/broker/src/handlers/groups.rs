@@ -54,10 +54,13 @@ pub(crate) fn join_group(call: &Call<'_>, frame: &[u8], body_at: usize, coordina
         return Ok(call.refuse(&request, ErrorCode::UnknownMemberId));
     }
     let (world, body) = (call.world, empty_body::<JoinGroupRequest<'_>>(call));
+    // A classic member of a consumer group refreshes the other members' regular expressions.
+    let facts = ClientClusterView::new(world, call.cx.requester());
     match coordinators.member_call(&request.group_id, call.cx.reply, &body, &world) {
-        Ok((shard, token)) => shard.join(&request, call.version(), client, &world, token, call.world.now),
+        Ok((shard, token)) => shard.join(&request, call.version(), client, &facts, token, call.world.now),
         Err(code) => return Ok(call.refuse(&request, code)),
     }
+    coordinators.match_regexes(&request.group_id, call.cx, &world);
     Ok(Reply::Later)
 }
 
@@ -420,6 +423,7 @@ pub(crate) fn consumer_group_heartbeat(
             // A regular expression matches only the topics that the client may describe.
             let facts = ClientClusterView::new(world, call.cx.requester());
             shard.consumer_heartbeat(&request, call.version(), client, &facts, token, call.world.now);
+            coordinators.match_regexes(&request.group_id, call.cx, &world);
             if request.member_epoch == protocol::enums::member_epoch::LEAVE {
                 gateway.note_departure(call.cx, &request.group_id, &request.member_id, None, world.now);
             }

@@ -9,7 +9,7 @@ use crate::gateway::{ListSlice, Reply};
 /// A slice ends after the item with which it has done this much work, in bytes of the response.
 const SLICE_BYTES: usize = 256 << 10;
 /// Looking up an item takes about as long as making this many bytes of a result.
-const ITEM_BYTES: usize = 64;
+pub(super) const ITEM_BYTES: usize = 64;
 
 /// Each item writes exactly one result to one of the two writers.
 #[derive(Default)]

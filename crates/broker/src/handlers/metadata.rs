@@ -13,7 +13,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled, OPERATIONS_NOT_ASKED};
 use crate::authorization::{Rights, is_denial};
-use crate::auto_topic_creation::AutoTopicCreation;
+use crate::auto_topic_creation::{AutoTopicCreation, Creator};
 use crate::effect::ConnId;
 use crate::gateway::{Destination, Gateway, Reply};
 use crate::peers::Peers;
@@ -70,8 +70,9 @@ pub(crate) fn handle(
         topics.iter_mut().for_each(|t| t.topic_id = Uuid::ZERO);
     }
     adapt_to_old_clients(call, &mut topics, version, &listener);
-    if creates {
-        topic_creation.request(missing, call.world.config);
+    if creates && !missing.is_empty() {
+        let client_id = call.cx.reply.to.conn().and_then(|conn| gateway.client_of(conn)).map_or("", |(id, _)| id);
+        topic_creation.request_as(Creator::of(call.cx, client_id), missing, call.world.config);
     }
     let client = match call.cx.reply.to {
         Destination::Client { conn, .. } if !topics.is_empty() => Some(conn),

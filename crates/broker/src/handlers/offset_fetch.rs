@@ -14,6 +14,7 @@ use protocol::messages::{OffsetFetchRequest, OffsetFetchResponse};
 use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
+use super::lists::ITEM_BYTES;
 use super::{Call, Handled};
 use crate::coordinators::Coordinators;
 use crate::gateway::Reply;
@@ -40,7 +41,14 @@ pub(crate) fn handle(
         let stable = request.require_stable;
         return Ok(call.respond_with_list(&request.groups, &OffsetFetchResponse::default(), |group, results| {
             results.hidden_work += group.topics.iter().flatten().map(|t| t.partition_indexes.len()).sum::<usize>();
-            fetch_group(call, group, stable, coordinators).write(&mut results.in_order, version);
+            let found = fetch_group(call, group, stable, coordinators);
+            if group.topics.is_none()
+                && found.error_code == 0
+                && let Ok(shard) = coordinators.group_shard(&group.group_id, &call.world)
+            {
+                results.hidden_work += ITEM_BYTES * shard.offsets_of(&group.group_id).count();
+            }
+            found.write(&mut results.in_order, version);
         }));
     }
     let topics = request.topics.as_ref().map(|topics| {

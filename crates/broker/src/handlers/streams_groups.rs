@@ -12,9 +12,9 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::groups::{client_info, shard_to_describe};
 use super::{Call, Handled};
-use crate::auto_topic_creation::StreamsTopicCreation;
+use crate::auto_topic_creation::{Creator, StreamsTopicCreation};
 use crate::coordinators::Coordinators;
-use crate::gateway::{Client, Gateway, Reply};
+use crate::gateway::{Gateway, Reply, client_id};
 use crate::replicas::Replicas;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
@@ -76,7 +76,7 @@ pub(crate) fn heartbeat(
         Err(code) => return Ok(call.refuse(&request, code)),
     };
     let create_topics = &mut |topics: &[CreatableTopic<'static>], retry_ms| {
-        let requester = call.cx.principal.clone().map(|principal| Client { peer: call.cx.peer, principal });
+        let requester = Creator::of(call.cx, &client_id(frame));
         denied_creations(call, topics).or_else(|| topic_creation.request(topics, requester, retry_ms, world.now))
     };
     let heartbeat =

@@ -17,6 +17,7 @@ use protocol::messages::describe_producers_response::{PartitionResponse, Produce
 use protocol::messages::*;
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
+use super::lists::ITEM_BYTES;
 use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, Rights};
 use crate::coordinators::{Coordinators, OWN_EPOCH_TAG, UNFILTERED_TAG, Waiting};
@@ -248,7 +249,7 @@ fn rights_to_describe<'a>(call: &Call<'a>, asked: &UnknownTags) -> (Rights<'a>, 
 pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
     let request: DescribeTransactionsRequest<'_> = call.decode(body)?;
     let (rights, unknown_tags) = rights_to_describe(call, &request.unknown_tags);
-    let mut describe = |id: &protocol::wire::Str<'_>| {
+    let mut describe = |id: &protocol::wire::Str<'_>, hidden_work: &mut usize| {
         let refused = |code: ErrorCode| describe_transactions_response::TransactionState {
             transactional_id: id.clone().into_owned().into(),
             error_code: code.into(),
@@ -267,12 +268,13 @@ pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: 
             Ok(shard) => shard.describe(id),
             Err(code) => refused(code),
         };
+        *hidden_work += described.topics.iter().map(|topic| ITEM_BYTES + 16 * topic.partitions.len()).sum::<usize>();
         rights.take_denied(Operation::Describe, ResourceType::Topic, &mut described.topics, |topic| &topic.topic);
         described
     };
     let empty = DescribeTransactionsResponse { unknown_tags, ..Default::default() };
     Ok(call.respond_with_list(&request.transactional_ids, &empty, |id, results| {
-        describe(id).write(&mut results.in_order, call.version());
+        describe(id, &mut results.hidden_work).write(&mut results.in_order, call.version());
     }))
 }
 

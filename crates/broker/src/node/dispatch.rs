@@ -9,7 +9,7 @@ use storage::Guard;
 use storage::Payload;
 
 use super::Node;
-use super::outbound::ControllerRequest;
+use super::outbound::AutoCreation;
 use crate::apis::{self, Access};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::effect::ListenerKind;
@@ -17,7 +17,6 @@ use crate::forwarding::check_envelope_size;
 use crate::gateway::{Context, Head, HeldRequest, Reply, RequestCost, RequestFrame};
 use crate::handlers::controller::ControllerAccess;
 use crate::handlers::*;
-use crate::links::Outgoing;
 use crate::pattern_queue::PatternQuery;
 
 impl Node {
@@ -82,14 +81,14 @@ impl Node {
     }
 
     pub(super) fn send_topic_creations(&mut self, now: Now) {
-        for request in self.topic_creation.take_requests() {
+        for (request, creator) in self.topic_creation.take_requests() {
             let names: Vec<String> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
             // A stray log may need the name. The client retries until the restore has ended.
             if self.image.is_restoring() {
                 self.topic_creation.end(&names);
                 continue;
             }
-            self.send_to_controller(ControllerRequest::AutoCreate(names), Outgoing::new(request), now);
+            self.create_topics(AutoCreation::Missing(names), request, creator, now);
         }
     }
 

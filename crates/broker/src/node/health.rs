@@ -50,10 +50,7 @@ impl Node {
             return;
         }
         let reason = "the client waits for a partition that this broker cannot serve, so it has to ask another one";
-        for conn in &stranded {
-            self.gateway.close(*conn, reason.to_owned(), self.effects.get_mut());
-            self.forget_waiting(*conn);
-        }
+        self.disconnect(stranded.iter().copied(), reason);
         self.record(EventKind::ClientsReleased { connections: stranded.len() as i64 }, now);
     }
 }

@@ -9,6 +9,7 @@ use storage::Payload;
 
 use super::Node;
 use super::work::Task;
+use crate::coordinators::ClientClusterView;
 use crate::effect::{BatchValidation, Job, PatternMatch, Work};
 use crate::gateway::{Context, ListSlice, Reply, ReplyTo};
 use crate::handlers::Handled;
@@ -82,7 +83,9 @@ impl Node {
 
     pub(super) fn match_on_worker(&mut self, client: ClientKey, query: PatternQuery, now: Now) {
         match self.patterns.add(client, query) {
-            Some(PatternQuery::Subscription(query)) => self.coordinators.on_regex_dropped(&query, &world!(self, now)),
+            Some(PatternQuery::Subscription(query, _)) => {
+                self.coordinators.on_regex_dropped(&query, &world!(self, now))
+            }
             Some(PatternQuery::Listing(list, _)) => self.refuse_listing(list.to),
             None => self.begin_match(now),
         }
@@ -98,8 +101,8 @@ impl Node {
             self.refuse_listing(to);
         }
         let (task, work) = match self.patterns.begin() {
-            Some(PatternQuery::Subscription(mut query)) => {
-                let topics = query.begin(&world!(self, now));
+            Some(PatternQuery::Subscription(mut query, requester)) => {
+                let topics = query.begin(&ClientClusterView::new(world!(self, now), requester));
                 let work = PatternMatch::new(&query.regex, topics);
                 (Task::Subscription(query), work)
             }

@@ -10,7 +10,7 @@ use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::header::{decode_response_header, encode_request};
-use protocol::messages::{CreateTopicsResponse, EnvelopeResponse};
+use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, EnvelopeResponse};
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
 use protocol::{NodeId, PartitionKey};
@@ -19,7 +19,7 @@ use storage::Payload;
 
 use super::Node;
 use crate::apis::waits_for_brokers;
-use crate::auto_topic_creation::Creation;
+use crate::auto_topic_creation::{Creation, Creator};
 use crate::coordinators::CoordinatorOp;
 use crate::effect::ListenerKind;
 use crate::forwarding::Forward;
@@ -68,11 +68,9 @@ pub(super) enum ControllerRequest {
     /// It changes the ISRs of these partitions, each at its partition epoch.
     AlterPartition(Vec<(PartitionKey, i32)>),
     AllocateProducerIds,
-    /// It creates these topics because clients asked for their metadata.
-    AutoCreate(Vec<String>),
-    /// It creates the internal topics of a streams group.
-    StreamsTopics {
-        creation: Creation,
+    /// It creates topics that clients or this node need.
+    AutoCreate {
+        creation: AutoCreation,
         is_enveloped: bool,
     },
     /// It assigns each of these replicas to its directory.
@@ -304,12 +302,8 @@ impl Node {
             ControllerRequest::AllocateProducerIds => {
                 decode_all(body, version).map(|r| self.coordinators.on_producer_ids(&r))
             }
-            ControllerRequest::AutoCreate(names) => {
-                self.topic_creation.end(&names);
-                decode_all(body, version).map(|r| self.topic_creation.on_answer(&r, world.config, now))
-            }
-            ControllerRequest::StreamsTopics { creation, is_enveloped } => {
-                return self.on_streams_topics_created(&creation, is_enveloped, (version, body), now);
+            ControllerRequest::AutoCreate { creation, is_enveloped } => {
+                return self.on_topics_created(&creation, is_enveloped, (version, body), now);
             }
             ControllerRequest::AssignDirectories(assignments) => {
                 decode_all(body, version).map(|r| self.replicas.on_directories_assigned(&assignments, &r, world))
@@ -341,8 +335,7 @@ impl Node {
             ControllerRequest::Registration(request) => self.registration.on_failure(request, failure, world),
             ControllerRequest::AlterPartition(changes) => self.replicas.on_alter_partition_failed(&changes, world),
             ControllerRequest::AllocateProducerIds => self.coordinators.on_producer_ids_failed(),
-            ControllerRequest::AutoCreate(names) => self.topic_creation.end(&names),
-            ControllerRequest::StreamsTopics { creation, .. } => self.topic_creation.streams.end(&creation, None, now),
+            ControllerRequest::AutoCreate { creation, .. } => self.end_creation(&creation, None, now),
             ControllerRequest::AssignDirectories(_) => self.replicas.on_assignment_failed(world),
             // The check times out by itself.
             ControllerRequest::DescribeQuorum => {}
@@ -353,20 +346,42 @@ impl Node {
     }
 }
 
+pub(crate) enum AutoCreation {
+    Missing(Vec<String>),
+    /// The internal topics of a streams group.
+    Streams(Creation),
+}
+
 /// Every controller since Kafka 2.8 knows this version.
 const CREATE_TOPICS_VERSION: i16 = 7;
 
 impl Node {
-    /// The CreateTopics request of a streams group travels like a client's forwarded request, so the controller applies the member's
-    /// permissions and quota.
     pub(super) fn create_streams_topics(&mut self, now: Now) {
-        let Some((creation, request, requester)) = self.topic_creation.streams.take_request() else { return };
-        let purpose = |is_enveloped| ControllerRequest::StreamsTopics { creation, is_enveloped };
-        let Some(client) = requester else {
+        if let Some((creation, request, creator)) = self.topic_creation.streams.take_request() {
+            self.create_topics(AutoCreation::Streams(creation), request, creator, now);
+        }
+    }
+
+    /// With a creator, the request travels like one that this broker forwards.
+    pub(super) fn create_topics(
+        &mut self,
+        creation: AutoCreation,
+        request: CreateTopicsRequest<'static>,
+        creator: Option<Creator>,
+        now: Now,
+    ) {
+        let purpose = |is_enveloped| ControllerRequest::AutoCreate { creation, is_enveloped };
+        let Some(Creator { client, client_id }) = creator else {
             return self.send_to_controller(purpose(false), Outgoing::new(request), now);
         };
-        let frame = encode_request(ApiKey::CreateTopics, CREATE_TOPICS_VERSION, 0, Some("streams-groups"), &request);
-        let frame = frame.expect("the names and configs of a heartbeat fit the same fields of CreateTopics");
+        let frame = encode_request(
+            ApiKey::CreateTopics,
+            CREATE_TOPICS_VERSION,
+            0,
+            Some(&client_id[..client_id.floor_char_boundary(i16::MAX as usize)]),
+            &request,
+        );
+        let frame = frame.expect("the names and configs of a request fit the same fields of CreateTopics");
         let request = frame.get(4..).expect("a frame begins with its length");
         if self.controller.is_active() {
             let pending = Pending::Controller(purpose(false));
@@ -377,9 +392,9 @@ impl Node {
         }
     }
 
-    fn on_streams_topics_created(
+    fn on_topics_created(
         &mut self,
-        creation: &Creation,
+        creation: &AutoCreation,
         is_enveloped: bool,
         (version, body): (i16, &[u8]),
         now: Now,
@@ -393,7 +408,17 @@ impl Node {
                 header.and_then(|_| decode_all(reader.rest(), CREATE_TOPICS_VERSION)).ok()
             }
         };
-        self.topic_creation.streams.end(creation, response.as_ref(), now);
+        self.end_creation(creation, response.as_ref(), now);
+    }
+
+    fn end_creation(&mut self, creation: &AutoCreation, response: Option<&CreateTopicsResponse<'_>>, now: Now) {
+        match creation {
+            AutoCreation::Missing(names) => {
+                self.topic_creation.end(names);
+                response.into_iter().for_each(|response| self.topic_creation.on_answer(response, &self.config, now));
+            }
+            AutoCreation::Streams(creation) => self.topic_creation.streams.end(creation, response, now),
+        }
     }
 }
 

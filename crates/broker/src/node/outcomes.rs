@@ -9,6 +9,7 @@ use super::Node;
 use super::outbound::{ControllerRequest, Pending};
 use super::thread::Deferred;
 use super::work::Task;
+use crate::authorization::Requester;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
 use crate::effect::{Job, Work};
@@ -235,8 +236,9 @@ impl Node {
                     self.shares.on_state_written(id, result, &world!(self, now))
                 }
                 Outcome::Event(what) => self.record(what, now),
-                Outcome::MatchRegex(client, query) => {
-                    self.match_on_worker(client, PatternQuery::Subscription(query), now)
+                Outcome::MatchRegex(query, requester) => {
+                    let client = requester.as_ref().map(Requester::client_key).unwrap_or_default();
+                    self.match_on_worker(client, PatternQuery::Subscription(query, requester), now)
                 }
                 Outcome::ProduceVerified(conn, verified) => {
                     let Some(request) = self.holds.take(conn) else { continue };

@@ -9,6 +9,7 @@ use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
 
 use super::Node;
+use crate::effect::ConnId;
 use crate::registration::lifecycle::State;
 use crate::settings;
 
@@ -115,6 +116,10 @@ impl Node {
         if self.concerns_settings(delta) {
             self.follow_settings();
         }
+        if delta.credentials_changed || delta.everything {
+            let revoked = self.gateway.revoked_connections(&world!(self, now));
+            self.disconnect(revoked, "its session has ended with its delegation token");
+        }
         if delta.acls_changed && self.config.authorizer.is_some() {
             self.replicas.touch_all();
         }
@@ -157,6 +162,13 @@ impl Node {
         }
     }
 
+    pub(super) fn disconnect(&mut self, connections: impl IntoIterator<Item = ConnId>, reason: &str) {
+        for conn in connections {
+            self.gateway.close(conn, reason.to_owned(), self.effects.get_mut());
+            self.forget_waiting(conn);
+        }
+    }
+
     fn concerns_settings(&self, delta: &MetadataDelta) -> bool {
         let of_brokers = [ConfigResource::all_brokers(), settings::own_resource(&self.config)];
         delta.everything || delta.mirrors_changed || of_brokers.iter().any(|resource| delta.configs.contains(resource))
@@ -168,6 +180,16 @@ impl Node {
         let config = Arc::new(self.file_config.with_dynamic(dynamic).with_mirrors(&self.image.mirrors));
         let before = std::mem::replace(&mut self.config, config);
         self.links.get_mut().set_logins(&self.config);
+        // A starting node accepts certificates by its file's settings, which dynamic ones may have replaced.
+        for (listener, old) in &before.tls {
+            if !self.replicas.was_published() && self.config.tls.get(listener).is_some_and(|new| !new.trusts_like(old))
+            {
+                self.disconnect(
+                    self.gateway.connections_of(listener),
+                    "it connected before the dynamic trust store was known",
+                );
+            }
+        }
         if self.replicas.is_published() && before.cordoned_log_dirs != self.config.cordoned_log_dirs {
             self.registration.hurry();
         }

@@ -16,7 +16,7 @@ impl Node {
     /// Returns whether there was any work.
     pub(super) fn drive_shares(&mut self, now: Now) -> bool {
         for conn in self.gateway.take_closed_share_consumers() {
-            self.shares.on_connection_closed(conn, &world!(self, now));
+            self.shares.on_connection_closed(conn);
         }
         let outcomes = self.shares.drive(&mut self.replicas, &world!(self, now));
         let busy = !outcomes.is_empty();

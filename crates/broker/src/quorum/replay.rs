@@ -182,7 +182,7 @@ impl Replay {
         }
         tracing::info!(id = %snapshot.id, records = snapshot.records.len(), "metadata snapshot is loaded");
         *target.image = MetadataImage::default();
-        *target.delta = MetadataDelta { everything: true, ..Default::default() };
+        *target.delta = MetadataDelta { everything: true, acls_changed: true, ..Default::default() };
         self.transaction = None;
         for record in &snapshot.records {
             self.record(record, None, target)?;

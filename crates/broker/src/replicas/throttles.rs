@@ -1,6 +1,7 @@
 //! Replication throttles (KIP-73) limit how fast followers catch up, on both the leader and the follower. In-sync
 //! replicas are never throttled, so that a throttle cannot shrink an ISR.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use locks::Mutex;
@@ -30,22 +31,26 @@ pub(crate) struct ThrottleState {
     pub waits: bool,
 }
 
-impl ThrottleState {
-    /// Reads the topic's own configuration, which is `*` or a list of `partition:broker` pairs.
-    pub fn of(image: &MetadataImage, node: &NodeConfig, topic: &str, partition: i32) -> Self {
-        let Some(configs) = image.topic_configs(topic) else { return Self::default() };
-        let names = |key: &str| configs.get(key).is_some_and(|list| names_replica(list, partition, node.node_id));
-        Self { leading: names(LEADER_REPLICAS), following: names(FOLLOWER_REPLICAS), waits: false }
+/// The partitions of a topic that this broker throttles as a leader and as a follower. `None` stands for all of them.
+pub(crate) struct ThrottledPartitions([Option<BTreeSet<i32>>; 2]);
+
+impl ThrottledPartitions {
+    pub fn of(configs: Option<&BTreeMap<String, String>>, broker: NodeId) -> Self {
+        let list = |key: &str| configs.and_then(|configs| configs.get(key)).map_or("", String::as_str);
+        Self([LEADER_REPLICAS, FOLLOWER_REPLICAS].map(|key| partitions_in(list(key), broker)))
+    }
+
+    pub fn state_of(&self, partition: i32) -> ThrottleState {
+        let [leading, following] = self.0.each_ref().map(|set| set.as_ref().is_none_or(|set| set.contains(&partition)));
+        ThrottleState { leading, following, waits: false }
     }
 }
 
-fn names_replica(list: &str, partition: i32, broker: NodeId) -> bool {
-    let list = list.trim();
-    let is_ours = |entry: &str| {
-        let (p, b) = entry.split_once(':').unwrap_or_default();
-        p.trim().parse() == Ok(partition) && b.trim().parse() == Ok(broker)
-    };
-    list == "*" || list.split(',').any(is_ours)
+/// The list is `*` or has `partition:broker` pairs.
+fn partitions_in(list: &str, broker: NodeId) -> Option<BTreeSet<i32>> {
+    let ours =
+        list.split(',').filter_map(|entry| entry.split_once(':')).filter(|(_, b)| b.trim().parse() == Ok(broker));
+    (list.trim() != "*").then(|| ours.filter_map(|(partition, _)| partition.trim().parse().ok()).collect())
 }
 
 /// The limit and the measured rate of one throttle.
@@ -153,6 +158,10 @@ mod tests {
 
     #[test]
     fn lists_of_replicas() {
+        let names_replica = |list: &str, partition, broker| {
+            let configs = BTreeMap::from([(LEADER_REPLICAS.to_owned(), list.to_owned())]);
+            ThrottledPartitions::of(Some(&configs), broker).state_of(partition).leading
+        };
         assert!(names_replica("*", 3, NodeId(1)));
         assert!(names_replica("0:1, 3:1", 3, NodeId(1)));
         assert!(!names_replica("3:2,1:3", 3, NodeId(1)));

@@ -1,6 +1,7 @@
 //! The cached share partitions: loading, the start offset of a new one, writes of their state, and unloading.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use chronicle::queues::DeadLetter;
 use coordinator::share_partition::{AcquiredRange, Output, SharePartition, WriteId};
@@ -50,6 +51,8 @@ pub(super) struct CachedPartition {
     /// Its ranges that count beyond the memory of every cached partition.
     pub extra_ranges: usize,
     pub waiters: BTreeSet<RequestId>,
+    /// The members whose sessions have ended. One scan releases the records of all, before the state changes in any other way.
+    pub departed: BTreeSet<Arc<str>>,
     pub dead_letters: DeadLetterQueue,
     /// The time of its entry in the timers, or `i64::MAX`.
     timer_ms: i64,
@@ -62,6 +65,11 @@ pub(super) struct CachedPartition {
 }
 
 impl CachedPartition {
+    /// Another broker may have led in an epoch that this one has not seen.
+    pub fn is_valid_in(&self, epoch: LeaderEpoch) -> bool {
+        epoch - self.leader_epoch <= 1
+    }
+
     pub fn state(&self) -> Option<&SharePartition> {
         if let Stage::Active(state) = &self.stage { Some(state) } else { None }
     }
@@ -71,7 +79,17 @@ impl CachedPartition {
     }
 
     pub fn state_and_reader(&mut self) -> Option<(&mut SharePartition, &mut LogReader)> {
+        self.release_departed();
         if let Stage::Active(state) = &mut self.stage { Some((state, &mut self.reader)) } else { None }
+    }
+
+    fn release_departed(&mut self) {
+        if !self.departed.is_empty()
+            && let Stage::Active(state) = &mut self.stage
+        {
+            state.release_members(|member| self.departed.contains(member));
+        }
+        self.departed.clear();
     }
 
     pub fn configure(&mut self, settings: &GroupSettings) {
@@ -132,6 +150,7 @@ impl SharePartitions {
             extra_ranges: 0,
             reader: LogReader::new(group.settings.isolation),
             waiters: BTreeSet::new(),
+            departed: BTreeSet::new(),
             dead_letters: DeadLetterQueue::default(),
             timer_ms: i64::MAX,
             start_since: (Offset::NONE, world.now.mono_ms),
@@ -275,10 +294,13 @@ impl SharePartitions {
     pub(super) fn poll_partition(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
         let Some(cached) = self.partitions.get_mut(&key) else { return };
         let epoch = replicas.leader_for_reads(key.0, world.image).map(|partition| partition.leader_epoch());
-        // Another broker may have led in an epoch that this one has not seen.
         match epoch {
-            Ok(epoch) if epoch - cached.leader_epoch <= 1 => cached.leader_epoch = epoch,
+            Ok(epoch) if cached.is_valid_in(epoch) => cached.leader_epoch = epoch,
             _ => return self.unload(key),
+        }
+        if cached.timer_ms <= world.now.mono_ms || !cached.departed.is_empty() {
+            self.due.count_scan(cached.extra_ranges);
+            cached.release_departed();
         }
         if cached.timer_ms <= world.now.mono_ms {
             self.timers.remove(&(std::mem::replace(&mut cached.timer_ms, i64::MAX), Timer::Partition(key)));
@@ -318,6 +340,7 @@ impl SharePartitions {
             cached.start_since = (start, world.now.mono_ms);
         }
         let renewal = cached.lease.begin_write(world.now.mono_ms);
+        let (mut expiries, mut failures) = (Vec::new(), Vec::new());
         for output in outputs {
             match output {
                 Output::Write(number, write) => {
@@ -325,15 +348,17 @@ impl SharePartitions {
                     let id = self.begin_operation(key, OperationKind::WriteState(number, waiting, renewal));
                     self.outcomes.push(Outcome::WriteState { id, key: self.state_key(key), write });
                 }
-                Output::LockExpired(offsets, member) => self.report_expiry(key, offsets, &member),
+                Output::LockExpired(offsets, member) => expiries.push((offsets, member)),
                 Output::Failed(failed) => {
-                    self.report_failure(key, &failed, world);
                     if failed.is_dead_letter {
                         self.partitions.entry(key).and_modify(|cached| cached.dead_letters.push(&failed));
                         self.due.insert(key);
                     }
+                    failures.push(failed);
                 }
             }
         }
+        self.report_expiries(key, &expiries);
+        self.report_failures(key, &failures, world);
     }
 }

@@ -211,7 +211,8 @@ impl SharePartitions {
 
     fn supply(&mut self, key: CacheKey, replicas: &Replicas, world: &World<'_>) -> Result<Supply, ErrorCode> {
         let partition = replicas.leader_for_reads(key.0, world.image)?;
-        let Some(cached) = self.partitions.get_mut(&key) else { return Ok(Supply::Blocked) };
+        let cached = self.partitions.get_mut(&key).filter(|cached| cached.is_valid_in(partition.leader_epoch()));
+        let Some(cached) = cached else { return Ok(Supply::Blocked) };
         let isolation = cached.reader.isolation;
         let Some(state) = cached.state_mut() else { return Ok(Supply::Loading) };
         let log_start = partition.log().log_start_offset();
@@ -433,8 +434,11 @@ impl SharePartitions {
     pub(super) fn fail_waiters(&mut self, key: CacheKey, code: ErrorCode, world: &World<'_>) {
         for id in self.partitions.get_mut(&key).map(|cached| std::mem::take(&mut cached.waiters)).unwrap_or_default() {
             let fetch = self.requests.get_mut(&id).and_then(|request| request.fetch.as_mut());
-            let parts = fetch.into_iter().flat_map(|fetch| &mut fetch.partitions);
-            parts.filter(|part| part.key == key.0).for_each(|part| part.result = Some(Err(code)));
+            if let Some(fetch) = fetch
+                && let Ok(index) = fetch.partitions.binary_search_by_key(&key.0, |part| part.key)
+            {
+                fetch.partitions[index].result = Some(Err(code));
+            }
             self.shorten_wait(id, world.now.mono_ms + ERROR_DELAY_MS);
         }
     }

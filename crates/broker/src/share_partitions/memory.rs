@@ -24,8 +24,10 @@ const LISTED_BYTES: usize = 128 + size_of::<FetchPartition>();
 const CACHED_BYTES: usize = 2048;
 const RANGE_BYTES: usize = 160;
 const INCLUDED_RANGES: usize = 8;
+/// Every write takes time for all ranges of its partition. This is twice the most locks that a group can configure.
+const RANGES_MAX: usize = 20_000;
 /// A partition remembers this many of the failures that the page shows.
-const FAILURES_MAX: usize = 20;
+pub(super) const FAILURES_MAX: usize = 20;
 /// Nothing refuses a failure, so all partitions' failures together grow only to this fraction of the share.
 const FAILURES_SHARE_DIVISOR: usize = 8;
 
@@ -56,7 +58,7 @@ impl Allowance<'_> {
     /// The number of ranges that a partition may have.
     pub fn ranges_max(&mut self, key: CacheKey, shares: &SharePartitions, world: &World<'_>) -> usize {
         let extra = shares.partitions.get(&key).map_or(0, |cached| cached.extra_ranges);
-        INCLUDED_RANGES + extra + *self.bytes(shares, world) / RANGE_BYTES
+        RANGES_MAX.min(INCLUDED_RANGES + extra + *self.bytes(shares, world) / RANGE_BYTES)
     }
 
     pub fn take_ranges(&mut self, count: usize) {

@@ -9,6 +9,7 @@ mod dead_letter_budget;
 mod dead_letter_records;
 mod dead_letter_topic;
 mod dead_letters;
+mod due;
 mod fetch;
 mod lease;
 mod memory;
@@ -29,6 +30,7 @@ use protocol::error::ErrorCode;
 use protocol::{Offset, PartitionKey};
 use replication::Isolation;
 
+use self::due::DuePartitions;
 use crate::effect::ConnId;
 use crate::limits::{ClientKey, TurnResponses};
 use crate::replicas::{ReadOwner, ReadQuery, ReadResults, Reader, Replicas};
@@ -110,7 +112,7 @@ pub(crate) struct SharePartitions {
     /// The partitions that fetches have looked at in this turn.
     visits: usize,
     /// The partitions whose leadership, start offset or dead letters need attention in this turn.
-    due: BTreeSet<CacheKey>,
+    due: DuePartitions,
     timers: BTreeSet<(i64, Timer)>,
     operations: BTreeMap<u64, Operation>,
     /// The generations of the partitions that were unloaded since the last drive, which cancels their waiting reads.
@@ -142,11 +144,17 @@ impl SharePartitions {
     }
 
     fn has_work(&self) -> bool {
-        !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty() && self.round.is_empty())
+        !self.due.is_empty() || self.has_requests()
+    }
+
+    /// Whether a request or a dead letter can advance.
+    fn has_requests(&self) -> bool {
+        !(self.runnable.is_empty() && self.changed.is_empty() && self.round.is_empty())
             || self.dead_letter_budget.has_work()
     }
 
     pub fn begin_turn(&mut self) {
+        self.due.begin_turn();
         self.visits = 0;
     }
 
@@ -156,12 +164,15 @@ impl SharePartitions {
             self.timers.pop_first();
             match timer {
                 Timer::Request(id) => _ = self.runnable.insert(id),
-                Timer::Partition(key) => _ = self.due.insert(key),
+                Timer::Partition(key) => self.due.insert(key),
             }
         }
-        while self.has_work() && self.visits < TURN_VISITS_MAX {
-            while let Some(key) = self.due.pop_first() {
+        loop {
+            while let Some(key) = self.due.pop() {
                 self.poll_partition(key, replicas, world);
+            }
+            if !self.has_requests() || self.visits >= TURN_VISITS_MAX {
+                break;
             }
             self.admit_dead_letters(replicas, world);
             self.serve(replicas, world);

@@ -1,5 +1,7 @@
 //! Reports on the share partitions: events and conditions for `zwirn why`, the page's view, and metrics.
 
+use std::sync::Arc;
+
 use chronicle::queues::{DeadLetter, DeadLetterCause, QueuePartition, QueueReport, RangeState, RecordRange};
 use chronicle::{EventKind, Query, Repeats, STALLED_MS};
 use coordinator::share_partition::{FailedRecords, FailureCause, InFlight, Member, OffsetRange, RecordState};
@@ -7,6 +9,7 @@ use protocol::Offset;
 use protocol::error::ErrorCode;
 
 use super::dead_letter_records::DeadLetters;
+use super::memory::FAILURES_MAX;
 use super::{CacheKey, GroupId, Outcome, SharePartitions};
 use crate::replicas::Replicas;
 use crate::status::{ShareGroupMetrics, SharePartitionStatus, ShareStatus};
@@ -78,8 +81,11 @@ impl SharePartitions {
         self.outcomes.push(Outcome::Event(event));
     }
 
-    pub(super) fn report_expiry(&mut self, key: CacheKey, offsets: OffsetRange, member: &Member) {
-        self.partitions.entry(key).and_modify(|cached| cached.lock_timeouts += offsets.len().unsigned_abs());
+    /// The event describes the last range, and counts the records of all.
+    pub(super) fn report_expiries(&mut self, key: CacheKey, expiries: &[(OffsetRange, Arc<Member>)]) {
+        let Some((offsets, member)) = expiries.last() else { return };
+        let records: i64 = expiries.iter().map(|(offsets, _)| offsets.len()).sum();
+        self.partitions.entry(key).and_modify(|cached| cached.lock_timeouts += records.unsigned_abs());
         let (group, topic) = self.names(key);
         self.outcomes.push(Outcome::Event(EventKind::RecordLocksExpired {
             group,
@@ -87,7 +93,7 @@ impl SharePartitions {
             partition: key.0.partition,
             first_offset: offsets.start.0,
             last_offset: offsets.last().0,
-            records: offsets.len(),
+            records,
             client: member.client.clone(),
             host: member.host.clone(),
             lock_ms: self.groups[&key.1].settings.delivery.lock_duration_ms,
@@ -95,7 +101,18 @@ impl SharePartitions {
         }));
     }
 
-    pub(super) fn report_failure(&mut self, key: CacheKey, failed: &FailedRecords, world: &World<'_>) {
+    /// Only the last failures of a long run get their own events, and the first of those counts the earlier records too.
+    pub(super) fn report_failures(&mut self, key: CacheKey, failures: &[FailedRecords], world: &World<'_>) {
+        for run in failures.chunk_by(|a, b| a.cause == b.cause) {
+            let (earlier, last) = run.split_at(run.len().saturating_sub(FAILURES_MAX));
+            let mut unreported: i64 = earlier.iter().map(|failed| failed.offsets.len()).sum();
+            for failed in last {
+                self.report_failure(key, failed, std::mem::take(&mut unreported) + failed.offsets.len(), world);
+            }
+        }
+    }
+
+    fn report_failure(&mut self, key: CacheKey, failed: &FailedRecords, records: i64, world: &World<'_>) {
         let Some(member) = &failed.member else { return };
         let target = &self.groups[&key.1].settings.dead_letter_topic;
         let letter = DeadLetter {
@@ -120,7 +137,7 @@ impl SharePartitions {
             partition: key.0.partition,
             first_offset: letter.first_offset,
             last_offset: letter.last_offset,
-            records: failed.offsets.len(),
+            records,
             delivery_count: letter.delivery_count,
             cause: letter.cause.name().to_owned(),
             client: letter.client.clone(),

@@ -65,7 +65,7 @@ impl SharePartitions {
             self.acknowledge(id, &session, partition, acknowledgements, world);
         }
         if closes_session {
-            self.close_session(session.group, &session.member.id, world);
+            self.close_session(session.group, &session.member.id);
         }
     }
 

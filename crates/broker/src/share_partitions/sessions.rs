@@ -184,17 +184,15 @@ impl SharePartitions {
 
     // DIFFERS: when a share session ends, Kafka releases the member's records only in the partitions that the session still
     // lists. Zwirn releases all of them.
-    pub(super) fn close_session(&mut self, group: GroupId, member: &str, world: &World<'_>) {
+    pub(super) fn close_session(&mut self, group: GroupId, member: &str) {
         let Some(session) = self.remove_session(group, member) else { return };
         if self.groups[&group].sessions.is_empty() {
             self.due.extend(self.groups[&group].partitions.iter().map(|partition| (*partition, group)));
         }
+        let member: Arc<str> = member.into();
         for partition in session.acquired_from {
             let key = (partition, group);
-            if let Some(state) = self.partitions.get_mut(&key).and_then(|cached| cached.state_mut()) {
-                state.release_member(member);
-                self.take_outputs(key, None, world);
-            }
+            self.partitions.entry(key).and_modify(|cached| _ = cached.departed.insert(member.clone()));
             self.due.insert(key);
         }
         self.remove_group_if_unused(group);
@@ -212,12 +210,12 @@ impl SharePartitions {
         }
     }
 
-    pub fn on_connection_closed(&mut self, conn: ConnId, world: &World<'_>) {
+    pub fn on_connection_closed(&mut self, conn: ConnId) {
         let Some(connection) = self.connections.remove(&conn) else { return };
         connection.request.into_iter().for_each(|id| self.cancel_fetch(id, ErrorCode::None));
         for (group, member) in connection.sessions {
             self.metrics.session_evictions += 1;
-            self.close_session(group, &member, world);
+            self.close_session(group, &member);
         }
     }
 

@@ -645,3 +645,40 @@ fn a_client_that_fills_the_queue_of_a_starting_broker_disconnects_only_itself() 
     };
     assert_eq!([closed(1, 200), closed(2, 10)], [61, 0]);
 }
+
+#[test]
+fn a_string_that_outgrows_its_record_stops_no_node() {
+    let (mut cluster, _) = small_node();
+    cluster.close_reasons = Some(Vec::new());
+    let request = |name: String, value: String| {
+        use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+        let config = AlterableConfig {
+            name: "metrics".into(),
+            config_operation: 2,
+            value: Some(value.into()),
+            ..Default::default()
+        };
+        let resource = AlterConfigsResource {
+            resource_type: 16,
+            resource_name: name.into(),
+            configs: vec![config],
+            ..Default::default()
+        };
+        IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() }
+    };
+    let codes = ["€", "₿"].map(|sign| {
+        let bytes = cluster.ask(1, ApiKey::IncrementalAlterConfigs, 1, &request("m".into(), sign.repeat(6_000)));
+        decode_response::<IncrementalAlterConfigsRequest<'_>>(&bytes, 1).unwrap().1.responses[0].error_code
+    });
+    assert_eq!(codes, [0, ErrorCode::InvalidConfig as i16]);
+    // Each byte that is not UTF-8 becomes three.
+    let frame = encode_request(ApiKey::IncrementalAlterConfigs, 1, 7, None, &request("~".repeat(11_000), "a".into()));
+    let conn = cluster.connect(1, 0);
+    cluster.send_frame(
+        1,
+        conn,
+        frame.unwrap()[4..].iter().map(|byte| if *byte == b'~' { 0xff } else { *byte }).collect(),
+    );
+    cluster.run(100);
+    assert_eq!(cluster.close_reasons.as_ref().map(Vec::len), Some(1));
+}

@@ -367,7 +367,5 @@ fn a_connection_by_token_ends_with_the_token() {
     let request = ExpireDelegationTokenRequest { hmac: key.into(), expiry_time_period_ms: -1, ..Default::default() };
     cluster.ask(1, ApiKey::ExpireDelegationToken, 2, &request);
     cluster.run(100);
-    cluster.send(3, ApiKey::Metadata, 9, &MetadataRequest::default());
-    cluster.run(10);
     assert!(cluster.close_reasons()[0].contains("its session has ended"));
 }

@@ -215,8 +215,10 @@ fn a_creation_that_needs_several_batches_happens_completely_or_not_at_all() {
             CreateTopicsRequest { topics: (0..140).map(topic).collect(), timeout_ms: 9_000, ..Default::default() };
         let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != active).collect();
         others.iter().for_each(|id| cluster.kill(*id));
+        // A broker would forward the request in parts.
+        let direct = cluster.connect(active, 1);
+        cluster.clients.insert(active, direct);
         cluster.send(active, ApiKey::CreateTopics, 7, &request);
-        // A request of this size first waits for 35 turns.
         cluster.run(300);
         cluster.restart_changed(&[active], |_, disk| {
             let path = Path::new("/data/__cluster_metadata-0/00000000000000000000.log");

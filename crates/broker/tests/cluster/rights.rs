@@ -18,6 +18,16 @@ fn unlocked(size: i32) -> Cluster {
     cluster
 }
 
+/// One node with all features and the topic `t`, which allows what no ACL covers.
+fn anonymous() -> Cluster {
+    let more = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                allow.everyone.if.no.acl.found=true\noffsets.topic.replication.factor=1\n";
+    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
+    cluster.run_until_ready();
+    cluster.create_topic(1, "t", 1, 1);
+    cluster
+}
+
 /// Builds an ACL that hides this topic from all users.
 fn closing(name: &'static str) -> CreateAclsRequest<'static> {
     denying(Operation::All, ResourceType::Topic, name)
@@ -204,4 +214,104 @@ fn the_parts_of_a_large_deletion_do_not_reveal_a_hidden_topic() {
         response.responses.iter().position(|result| result.name.as_deref() == Some(name)).expect("it has a result")
     });
     assert_eq!(existing, absent);
+}
+
+#[test]
+fn no_combination_of_names_and_ids_deletes_a_denied_topic() {
+    let mut cluster = unlocked(1);
+    for acl in [closing("t"), denying(Operation::Delete, ResourceType::Cluster, "kafka-cluster")] {
+        cluster.ask(1, ApiKey::CreateAcls, 3, &acl);
+    }
+    let id = cluster.node(1).expect("it runs").image().topic_ids["t"];
+    let entry = |number: usize| delete_topics_request::DeleteTopicState {
+        name: [None, Some("t"), Some("other")][number % 3].map(Into::into),
+        topic_id: [Uuid::ZERO, id, Uuid([7; 16])][number / 3 % 3],
+        ..Default::default()
+    };
+    for number in 0..81 {
+        let request =
+            DeleteTopicsRequest { topics: [1, 9].map(|digit| entry(number / digit)).into(), ..Default::default() };
+        cluster.ask(1, ApiKey::DeleteTopics, 6, &request);
+        assert!(cluster.node(1).expect("it runs").image().topic("t").is_some(), "{request:?}");
+    }
+}
+
+#[test]
+fn a_regular_expression_matches_no_denied_topic_on_the_worker_either() {
+    let mut cluster = anonymous();
+    let open = cluster.create_topic(1, "open", 1, 1);
+    cluster.ask(1, ApiKey::CreateAcls, 3, &closing("t"));
+    for (group, regex) in [("quick", "t|open".to_owned()), ("slow", format!("t|open|{}", "x".repeat(2_000)))] {
+        let bytes = cluster.ask(
+            1,
+            ApiKey::FindCoordinator,
+            3,
+            &FindCoordinatorRequest { key: group.into(), ..Default::default() },
+        );
+        let coordinator = decode_response::<FindCoordinatorRequest<'_>>(&bytes, 3).expect("decodes").1.node_id;
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: group.into(),
+            member_id: "m".into(),
+            rebalance_timeout_ms: 60_000,
+            subscribed_topic_regex: Some(regex.into()),
+            topic_partitions: Some(Vec::new()),
+            ..Default::default()
+        };
+        cluster.ask(coordinator, ApiKey::ConsumerGroupHeartbeat, 1, &request);
+        cluster.run(1_100);
+        let bytes = cluster.ask(coordinator, ApiKey::ConsumerGroupHeartbeat, 1, &request);
+        let (_, response) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&bytes, 1).expect("decodes");
+        let assigned = response.assignment.iter().flat_map(|it| &it.topic_partitions).map(|topic| topic.topic_id);
+        assert_eq!(Vec::from_iter(assigned), [open], "{response:?}");
+    }
+}
+
+#[test]
+fn the_order_of_a_fetch_response_does_not_reveal_a_hidden_topic() {
+    let mut cluster = anonymous();
+    cluster.ask(1, ApiKey::CreateAcls, 3, &closing(WILDCARD));
+    let [existing, absent] = ["t", "s"].map(|name| {
+        let partitions = Vec::from([1, 0].map(|partition| FetchPartition { partition, ..Default::default() }));
+        let topic = |name: &'static str| FetchTopic {
+            topic: name.into(),
+            partitions: partitions.clone(),
+            ..Default::default()
+        };
+        let request = FetchRequest { topics: ["a", name, "z"].map(topic).into(), ..fetch_request(Uuid::ZERO, 0) };
+        let bytes = cluster.ask(1, ApiKey::Fetch, 7, &request);
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 7).expect("decodes");
+        Vec::from_iter(response.responses.iter().map(|topic| (topic.topic == name, format!("{:?}", topic.partitions))))
+    });
+    assert_eq!(existing, absent);
+}
+
+#[test]
+fn another_user_neither_continues_nor_closes_a_fetch_session() {
+    let mut cluster = unlocked(1);
+    let topic = cluster.node(1).expect("it runs").image().topic_ids["t"];
+    let mut fetch = |(mechanism, user, password), session_id, session_epoch| {
+        cluster.clients.clear();
+        cluster.log_in(1, mechanism, user, password);
+        let bytes =
+            cluster.ask(1, ApiKey::Fetch, 13, &FetchRequest { session_id, session_epoch, ..fetch_request(topic, 0) });
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 13).expect("decodes");
+        (ErrorCode::from_i16(response.error_code), response.session_id)
+    };
+    let (owner, other) = (("SCRAM-SHA-512", "node", "node-secret"), ("PLAIN", "bob", "b-secret"));
+    let (_, id) = fetch(owner, 0, 0);
+    assert_eq!(fetch(other, id, 1), (ErrorCode::FetchSessionIdNotFound, 0));
+    fetch(other, id, -1);
+    assert_eq!(fetch(owner, id, 1), (ErrorCode::None, id));
+}
+
+#[test]
+fn automatic_creations_count_towards_their_clients_quota_on_every_broker() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    cluster.alter_quotas(1, &[("client-id", Some("test"))], "controller_mutation_rate", 0.1);
+    for (id, name) in [1, 2, 3].into_iter().cycle().zip(["a", "b", "c", "d", "e", "f"]) {
+        cluster.describe(id, name);
+        cluster.run(100);
+    }
+    assert_eq!(Vec::from_iter(cluster.node(1).expect("it runs").image().topic_ids.keys()), ["a", "b"]);
 }

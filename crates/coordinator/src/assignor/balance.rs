@@ -57,7 +57,7 @@ impl Balance {
         let mut balance =
             Balance { subscribers: BTreeMap::new(), owners: BTreeMap::new(), load: vec![0; members.len()] };
         for (at, member) in members.iter().enumerate() {
-            for topic in &member.topics {
+            for topic in member.topics {
                 balance.subscribers.entry(*topic).or_default().push(at);
                 let count = usize::try_from(counts.get(topic).copied().unwrap_or(0)).unwrap_or(0);
                 balance.owners.entry(*topic).or_insert_with(|| vec![None; count]);

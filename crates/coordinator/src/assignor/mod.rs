@@ -11,13 +11,16 @@ use protocol::wire::Uuid;
 
 use crate::consumer::Partitions;
 
+/// If subscriptions differ, an assignment takes time for each pair of a member and a topic. Beyond this many, it uses a sample.
+pub(crate) const PAIRS_MAX: usize = 100_000;
+
 /// An assignor's input for one member.
 #[derive(Clone, Debug)]
 pub struct MemberSpec<'a> {
     pub id: &'a str,
     pub instance: Option<&'a str>,
     /// The subscribed topics that exist.
-    pub topics: BTreeSet<Uuid>,
+    pub topics: &'a BTreeSet<Uuid>,
     /// The member's previous target assignment.
     pub assigned: &'a Partitions,
 }
@@ -49,7 +52,7 @@ impl Assignor {
     /// Returns an assignment for every member. `counts` has the partition count of every subscribed topic.
     pub fn assign(self, members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -> BTreeMap<String, Partitions> {
         let alike = members.windows(2).all(|pair| match pair {
-            [one, other] => one.topics == other.topics,
+            [one, other] => std::ptr::eq(one.topics, other.topics) || one.topics == other.topics,
             _ => true,
         });
         let mut assigned = match self {

@@ -14,7 +14,7 @@ pub(super) fn assign(members: &[MemberSpec<'_>], counts: &BTreeMap<Uuid, i32>) -
     ordered.sort_by_key(|member| (member.instance.is_none(), member.instance, member.id));
     let mut subscribers: BTreeMap<Uuid, Vec<&str>> = BTreeMap::new();
     for member in ordered {
-        for topic in &member.topics {
+        for topic in member.topics {
             subscribers.entry(*topic).or_default().push(member.id);
         }
     }

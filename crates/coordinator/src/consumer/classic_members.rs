@@ -182,10 +182,11 @@ impl ConsumerGroup {
                 Some(Some((known, _))) => Ok(known),
             };
             codes.push(found.err().unwrap_or(ErrorCode::None));
-            if let Ok(id) = found {
+            if let Ok(id) = found
+                && leaving.insert(id.to_owned())
+            {
                 tracing::info!(group = self.id, member = %id, "member leaves");
                 self.report_rebalance(id, "left", cx);
-                leaving.insert(id.to_owned());
             }
         }
         let downgraded = if leaving.is_empty() { None } else { self.fence_members(&leaving, cluster, cx, now) };

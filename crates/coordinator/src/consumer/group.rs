@@ -301,12 +301,6 @@ impl ConsumerGroup {
         Some((id, self.members.get(id)?))
     }
 
-    /// The topics that a member subscribes to, by name or by regular expression.
-    pub fn topics_of<'a>(&'a self, info: &'a MemberInfo) -> impl Iterator<Item = &'a str> {
-        let matched = self.regexes.get(&info.regex).into_iter().flat_map(|resolved| &resolved.topics);
-        info.topics.iter().chain(matched).map(String::as_str)
-    }
-
     pub fn subscribes(&self, info: &MemberInfo, topic: &str) -> bool {
         info.topics.contains(topic) || self.regexes.get(&info.regex).is_some_and(|r| r.topics.contains(topic))
     }

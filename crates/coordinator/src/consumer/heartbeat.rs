@@ -3,7 +3,7 @@
 //! All validation happens before the first change. Every change becomes a record, and the response is sent once all
 //! records are committed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
@@ -16,6 +16,7 @@ use super::changes::{Change, Changes, partitions_of};
 use super::group::{ConsumerGroup, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions, Partitions};
 use super::reconcile::ReconcileStep;
 use super::regex::Pattern;
+use super::subscriptions::Subscriptions;
 use crate::assignor::{Assignor, MemberSpec};
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
@@ -402,19 +403,14 @@ impl ConsumerGroup {
             return;
         }
         let assignor = self.effective_assignor(config);
-        let mut counts: BTreeMap<Uuid, i32> = BTreeMap::new();
-        let nothing = Partitions::new();
-        let mut members = Vec::with_capacity(self.members.len());
-        for (id, member) in &self.members {
-            let mut topics = BTreeSet::new();
-            for topic in self.topics_of(&member.info).filter_map(|name| cluster.topic_id(name)) {
-                counts.entry(topic).or_insert_with(|| cluster.partition_count(topic).unwrap_or(0));
-                topics.insert(topic);
-            }
-            let assigned = self.target.get(id).unwrap_or(&nothing);
-            members.push(MemberSpec { id, instance: member.info.instance.as_deref(), topics, assigned });
-        }
-        let assigned = assignor.assign(&members, &counts);
+        let subscriptions = Subscriptions::of(self, assignor, cluster);
+        let members = self.members.iter().enumerate().map(|(at, (id, member))| MemberSpec {
+            id,
+            instance: member.info.instance.as_deref(),
+            topics: subscriptions.topics_of(at),
+            assigned: self.target.get(id).unwrap_or(&NO_PARTITIONS),
+        });
+        let assigned = assignor.assign(&Vec::from_iter(members), &subscriptions.counts);
         for (id, target) in assigned {
             if self.target.get(&id) != Some(&target) {
                 changes.make(self, Change::Target(id, Some(target)));

@@ -19,6 +19,7 @@ mod reconcile;
 mod regex;
 mod replay;
 mod resolve;
+mod subscriptions;
 
 use std::collections::BTreeSet;
 
@@ -40,7 +41,7 @@ use crate::cluster::ClusterView;
 use crate::context::Context;
 use crate::embedded_protocol::CONSUMER_PROTOCOL;
 use crate::footprint::{of_client, of_map, of_named, of_names, of_nested, of_protocols, of_set, of_texts};
-use crate::kind::{Committer, GroupKind, RetentionStart};
+use crate::kind::{Committer, GroupKind, RetentionStart, union};
 use crate::records::Record;
 
 /// The group type of consumer groups.
@@ -154,7 +155,10 @@ impl GroupKind for ConsumerGroup {
     }
 
     fn subscribed_topics(&self) -> BTreeSet<&str> {
-        self.members.values().flat_map(|member| self.topics_of(&member.info)).collect()
+        let infos = || self.members.values().map(|member| &member.info);
+        let regexes = BTreeSet::from_iter(infos().map(|info| &info.regex));
+        let matched = regexes.into_iter().filter_map(|regex| Some(&self.regexes.get(regex)?.topics));
+        union(infos().map(|info| &info.topics).chain(matched))
     }
 
     fn retention_start(&self) -> Option<RetentionStart> {

@@ -15,6 +15,8 @@ use crate::footprint::{ChangedGroups, of_names};
 const REGEX_REFRESH_MIN_MS: i64 = 10_000;
 /// One heartbeat matches at most this many expressions itself.
 const QUICK_MATCHES_MAX: usize = 4;
+/// One heartbeat gives the worker at most this many expressions, and applies as many of its results.
+const SLOW_MATCHES_MAX: usize = 8;
 
 /// A regular expression that a worker has to match against the cluster's topics.
 pub struct RegexQuery {
@@ -65,24 +67,26 @@ impl ConsumerGroup {
         cx: &mut Context,
         now: Now,
     ) -> bool {
-        let used: BTreeSet<String> =
-            self.members.values().filter(|m| !m.info.regex.is_empty()).map(|m| m.info.regex.clone()).collect();
+        let used = BTreeSet::from_iter(self.members.values().map(|m| &m.info.regex).filter(|regex| !regex.is_empty()));
+        let used: BTreeSet<String> = used.into_iter().cloned().collect();
         self.slow_regexes.retain(|regex, slow| used.contains(regex) || matches!(slow, SlowRegex::Matching(_)));
         let (mut changed, mut attempts) = (false, 0..QUICK_MATCHES_MAX);
+        let (mut slow, mut results) = (Vec::new(), 0..SLOW_MATCHES_MAX);
         for regex in used {
             let (topics, version) = match self.slow_regexes.get(&regex) {
                 Some(SlowRegex::Matching(_)) => continue,
+                Some(SlowRegex::Matched(..)) if results.next().is_none() => continue,
                 Some(SlowRegex::Matched(topics, version)) => (topics.clone(), *version),
                 None if self.regexes.get(&regex).is_some_and(|known| !is_regex_due(known, cx, now)) => continue,
                 None if attempts.next().is_none() => {
-                    self.ask_worker(regex, cluster, cx);
+                    slow.push(regex);
                     continue;
                 }
                 None => {
                     match Pattern::compile_quick(&regex).ok().and_then(|quick| quick.matching(cluster.topic_names())) {
                         Some(topics) => (topics.into_iter().map(str::to_owned).collect(), cluster.version()),
                         None => {
-                            self.ask_worker(regex, cluster, cx);
+                            slow.push(regex);
                             continue;
                         }
                     }
@@ -93,14 +97,19 @@ impl ConsumerGroup {
             changes
                 .make(self, Change::Regex(regex, Some(ResolvedRegex { topics, version, resolved_at_ms: now.wall_ms })));
         }
+        if !slow.is_empty() {
+            self.ask_worker(slow, cluster, cx);
+        }
         changed
     }
 
-    fn ask_worker(&mut self, regex: String, cluster: &dyn ClusterView, cx: &mut Context) {
+    fn ask_worker(&mut self, regexes: Vec<String>, cluster: &dyn ClusterView, cx: &mut Context) {
         let bytes = cluster.topic_names().map(|topic| 2 * size_of::<String>() + topic.len()).sum();
-        self.slow_regexes.insert(regex.clone(), SlowRegex::Matching(bytes));
         cx.changed.note(&self.id, ChangedGroups::LARGE);
-        cx.regex_queries.push(RegexQuery { group: self.id.clone(), regex, version: cluster.version() });
+        for regex in regexes.into_iter().take(SLOW_MATCHES_MAX) {
+            self.slow_regexes.insert(regex.clone(), SlowRegex::Matching(bytes));
+            cx.regex_queries.push(RegexQuery { group: self.id.clone(), regex, version: cluster.version() });
+        }
     }
 
     pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>) {

@@ -115,10 +115,6 @@ impl Offsets {
         self.0.get(topic)?.get(&partition).map(|(offset, _)| offset)
     }
 
-    pub fn of_topic(&self, topic: &str) -> impl Iterator<Item = (i32, &CommittedOffset)> + use<'_> {
-        self.0.get(topic).into_iter().flatten().map(|(partition, (offset, _))| (*partition, offset))
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
         self.0.iter().flat_map(|(topic, partitions)| partitions.iter().map(move |(p, (o, _))| (topic.as_str(), *p, o)))
     }

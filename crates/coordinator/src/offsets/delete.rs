@@ -1,6 +1,6 @@
 //! Deletes offsets: on request, after `offsets.retention.minutes`, and together with their topic or group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use protocol::error::ErrorCode;
 use protocol::messages::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
@@ -9,13 +9,19 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::committed::offset_record;
-use super::{CommittedOffset, OffsetStore, TopicPartition, offsets_in, uncommitted_of};
+use super::{CommittedOffset, OffsetStore, TopicPartition, uncommitted_of};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
 use crate::events::{ShardEvent, topic_names};
 use crate::kind::{GroupKind, RetentionStart};
 use crate::machine::{Ticket, Token};
 use crate::records::Record;
+
+#[derive(Default)]
+pub(crate) struct DeletedTopics {
+    pub names: BTreeSet<String>,
+    pub ids: BTreeSet<Uuid>,
+}
 
 impl OffsetStore {
     /// Handles OffsetDelete. The offsets of topics that the group consumes are kept.
@@ -70,13 +76,18 @@ impl OffsetStore {
         }
     }
 
-    /// Returns the partitions for which a group has or will have an offset. A deletion must include uncommitted and
-    /// pending offsets, or they would reappear.
+    /// Returns the offsets that a group has or will have. A deletion must include uncommitted and pending offsets, or they would
+    /// reappear.
+    fn present_and_future<'a>(
+        &'a self,
+        id: &'a str,
+        cx: &'a Context,
+    ) -> impl Iterator<Item = (&'a str, i32, &'a CommittedOffset)> {
+        self.of_group(id).chain(self.pending.of_group(id)).chain(uncommitted_of(id, cx))
+    }
+
     fn partitions_to_delete(&self, id: &str, cx: &Context) -> BTreeSet<TopicPartition> {
-        let mut partitions = self.pending.partitions_of(id);
-        partitions.extend(self.of_group(id).map(|(topic, partition, _)| (topic.to_owned(), partition)));
-        partitions.extend(uncommitted_of(id, cx));
-        partitions
+        self.present_and_future(id, cx).map(|(topic, partition, _)| (topic.to_owned(), partition)).collect()
     }
 
     /// Returns the tombstones for all offsets of a group.
@@ -115,23 +126,19 @@ impl OffsetStore {
         Some(expired.map(|(topic, partition, _)| (topic.to_owned(), partition)).collect())
     }
 
-    pub fn delete_topics(&self, topics: &BTreeMap<String, Uuid>, cx: &mut Context) {
-        let mut deleted: BTreeMap<String, BTreeSet<TopicPartition>> = BTreeMap::new();
-        let committed = self.committed.iter().flat_map(|(group, offsets)| {
-            topics.keys().flat_map(move |topic| {
-                offsets.of_topic(topic).map(move |(p, offset)| (group.as_str(), (topic.clone(), p), offset))
-            })
-        });
-        for (group, partition, offset) in
-            committed.chain(self.pending.iter()).chain(offsets_in(cx.uncommitted_writes()))
+    /// A partition is left alone if the group already has an offset for a new topic with the same name.
+    pub fn delete_topics(&self, group: &str, topics: &DeletedTopics, cx: &mut Context) {
+        let (mut deleted, mut renewed) = (BTreeSet::new(), BTreeSet::new());
+        for (topic, partition, offset) in
+            self.present_and_future(group, cx).filter(|(topic, ..)| topics.names.contains(*topic))
         {
-            if topics.get(&partition.0).is_some_and(|id| offset.is_of(*id)) {
-                deleted.entry(group.to_owned()).or_default().insert(partition);
-            }
+            let is_deleted = offset.topic_id.is_zero() || topics.ids.contains(&offset.topic_id);
+            if is_deleted { &mut deleted } else { &mut renewed }.insert((topic.to_owned(), partition));
         }
-        for (group, partitions) in deleted {
-            cx.report(ShardEvent::OffsetsDropped { group: group.clone(), topics: topic_names(&partitions) });
-            write_tombstones(group, partitions.into_iter().collect(), cx);
+        deleted.retain(|partition| !renewed.contains(partition));
+        if !deleted.is_empty() {
+            cx.report(ShardEvent::OffsetsDropped { group: group.to_owned(), topics: topic_names(&deleted) });
+            write_tombstones(group.to_owned(), deleted.into_iter().collect(), cx);
         }
     }
 }

@@ -15,7 +15,7 @@ pub(crate) use self::commit::fail_commit;
 pub use self::committed::CommittedOffset;
 use self::committed::Offsets;
 pub(crate) use self::committed::{OffsetChange, TopicPartition, parse_record};
-pub(crate) use self::delete::write_tombstones;
+pub(crate) use self::delete::{DeletedTopics, write_tombstones};
 use self::pending::PendingOffsets;
 use crate::context::{Context, OnCommit};
 use crate::events::Commit;
@@ -51,7 +51,7 @@ impl OffsetStore {
 
     /// Returns the groups that have committed or pending offsets.
     pub fn group_ids(&self) -> BTreeSet<String> {
-        self.committed.keys().cloned().chain(self.pending.iter().map(|(id, ..)| id.to_owned())).collect()
+        self.committed.keys().chain(self.pending.group_ids()).cloned().collect()
     }
 
     /// Applies the commits and deletions of the write `written`. Returns whether it committed any offset.
@@ -88,20 +88,14 @@ impl OffsetStore {
     }
 }
 
-/// Returns the non-transactional offsets of uncommitted writes, each with its group.
-pub(crate) fn offsets_in<'a>(
-    writes: impl Iterator<Item = &'a OnCommit>,
-) -> impl Iterator<Item = (&'a str, TopicPartition, &'a CommittedOffset)> {
-    let written = writes.filter_map(|action| match action {
-        OnCommit::Offsets { group, offsets, .. } => Some((group.as_str(), offsets)),
-        _ => None,
+/// Returns the group's non-transactional offsets that are written but not yet committed.
+pub(crate) fn uncommitted_of<'a>(
+    group: &'a str,
+    cx: &'a Context,
+) -> impl Iterator<Item = (&'a str, i32, &'a CommittedOffset)> {
+    let changes = cx.writes_of(group).flat_map(|(_, action)| match action {
+        OnCommit::Offsets { offsets, .. } => &offsets[..],
+        _ => &[],
     });
-    written.flat_map(|(group, offsets)| {
-        offsets.iter().filter_map(move |(topic, p, o)| Some((group, (topic.clone(), *p), o.as_ref()?)))
-    })
-}
-
-/// Returns the partitions for which a group has a non-transactional offset that is written but not yet committed.
-pub(crate) fn uncommitted_of(group: &str, cx: &Context) -> impl Iterator<Item = TopicPartition> {
-    offsets_in(cx.writes_of(group).map(|(_, action)| action)).map(|(_, partition, _)| partition)
+    changes.filter_map(|(topic, partition, offset)| Some((topic.as_str(), *partition, offset.as_ref()?)))
 }

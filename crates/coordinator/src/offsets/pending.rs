@@ -75,9 +75,13 @@ impl PendingOffsets {
         self.entries_of(group, topic, partition).next().is_some()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&str, TopicPartition, &CommittedOffset)> {
-        let groups = self.by_group.iter();
-        groups.flat_map(|(group, offsets)| offsets.iter().map(move |((key, _), o)| (group.as_str(), key.clone(), o)))
+    pub fn group_ids(&self) -> impl Iterator<Item = &String> {
+        self.by_group.keys()
+    }
+
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
+        let offsets = self.by_group.get(group).into_iter().flatten();
+        offsets.map(|(((topic, partition), _), offset)| (topic.as_str(), *partition, offset))
     }
 
     /// Each offset counts as if its producer had no other, because the index then takes the most.

@@ -4,6 +4,7 @@
 //! `share`, `replay` and the Describe calls in `admin` choose between kinds.
 
 mod admin;
+mod deleted_topics;
 mod offsets;
 mod positions;
 mod replay;
@@ -17,6 +18,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 pub use self::admin::GroupListing;
+use self::deleted_topics::TopicSweep;
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
@@ -45,6 +47,7 @@ pub struct GroupShard {
     retention_due_ms: i64,
     /// The group with which an interrupted expiry of offsets continues.
     expiry_from: String,
+    sweep: TopicSweep,
     paused_until_ms: i64,
     /// The groups with a replayed change above the high watermark. Offset commits do not count.
     changed_groups: BTreeSet<String>,
@@ -59,6 +62,7 @@ impl GroupShard {
             cx: Context::new(config, seed),
             retention_due_ms: now.mono_ms + config.retention_check_ms,
             expiry_from: String::new(),
+            sweep: TopicSweep::default(),
             paused_until_ms: i64::MIN,
             changed_groups: BTreeSet::new(),
             measurements: Measurements::default(),
@@ -284,7 +288,8 @@ impl Shard for GroupShard {
     }
 
     fn next_deadline(&self) -> i64 {
-        self.cx.next_timer_ms().min(self.retention_due_ms).max(self.paused_until_ms).min(self.offsets.next_deadline())
+        let due_ms = if self.sweep.is_running() { 0 } else { self.cx.next_timer_ms().min(self.retention_due_ms) };
+        due_ms.max(self.paused_until_ms).min(self.offsets.next_deadline())
     }
 
     /// Times out offset commits, sessions and rebalances, and expires old offsets.
@@ -310,7 +315,8 @@ impl Shard for GroupShard {
         if now.mono_ms >= self.retention_due_ms {
             spent += self.expire_offsets(now);
         }
-        if spent >= TICK_BYTES {
+        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx);
+        if spent >= TICK_BYTES || self.sweep.is_running() {
             self.paused_until_ms = now.mono_ms + 1 + (spent / PAUSE_BYTES_PER_MS) as i64;
         }
     }

@@ -1,6 +1,6 @@
 //! The offset requests. The group decides whether a request is allowed, and the offset store carries it out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::error::ErrorCode;
 use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest, TxnOffsetCommitRequest};
@@ -8,9 +8,9 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::{GROUP_BYTES, GroupShard, TICK_BYTES, write_deletion};
-use crate::group::Group;
+use crate::context::OnCommit;
 use crate::machine::{Token, VerificationGuard};
-use crate::offsets::{self, CommittedOffset, OffsetTopic};
+use crate::offsets::{self, CommittedOffset, DeletedTopics, OffsetTopic};
 
 impl GroupShard {
     /// Handles OffsetCommit. `topics` has one entry for each topic of the request.
@@ -77,12 +77,14 @@ impl GroupShard {
 
     /// Deletes the offsets of deleted topics, including those of open transactions and of share groups.
     pub fn on_topics_deleted(&mut self, topics: &BTreeMap<String, Uuid>) {
-        self.offsets.delete_topics(topics, &mut self.cx);
-        for group in self.groups.values_mut() {
-            if let Group::Share(group) = group {
-                group.on_topics_deleted(topics.values().copied(), &mut self.cx);
-            }
+        let topics = DeletedTopics { names: topics.keys().cloned().collect(), ids: topics.values().copied().collect() };
+        // A group exists only once its first offsets are committed, and the pass may have ended by then.
+        let writers = self.cx.uncommitted_writes().map(OnCommit::group);
+        for id in BTreeSet::from_iter(writers.filter(|id| !self.has_group(id)).map(str::to_owned)) {
+            self.offsets.delete_topics(&id, &topics, &mut self.cx);
         }
+        self.sweep.add(topics);
+        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx);
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.

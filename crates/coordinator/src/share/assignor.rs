@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use protocol::wire::Uuid;
 
+use crate::assignor::PAIRS_MAX;
 use crate::consumer::Partitions;
 
 pub(super) const SIMPLE: &str = "simple";
@@ -23,13 +24,27 @@ pub(crate) fn assign(members: &[Subscriber<'_>], assignable: &Partitions) -> Vec
         partitions.iter().map(|partition| (*topic, *partition)).collect()
     };
     let mut pools: Vec<Vec<Partition>> = assignable.iter().map(flatten).collect();
-    if members.iter().all(|member| assignable.keys().all(|topic| member.topics.contains(topic))) {
+    let are_alike = members.iter().all(|member| assignable.keys().all(|topic| member.topics.contains(topic)));
+    if are_alike {
         pools = vec![pools.concat()];
     }
     let mut assigned = vec![Partitions::new(); members.len()];
-    for pool in pools {
+    let is_large = !are_alike && members.iter().map(|member| member.topics.len()).sum::<usize>() > PAIRS_MAX;
+    for (number, pool) in pools.into_iter().enumerate() {
         let Some((topic, _)) = pool.first() else { continue };
-        let subscribers: Vec<usize> = (0..members.len()).filter(|at| members[*at].topics.contains(topic)).collect();
+        let mut subscribers: Vec<usize> = (0..members.len()).filter(|at| members[*at].topics.contains(topic)).collect();
+        // DIFFERS: If the members of a share group have different subscriptions with over 100,000 topics in sum, those with many
+        // topics take turns with them. Kafka gives every member a partition of each of its topics.
+        if is_large {
+            let topics_max = PAIRS_MAX / members.len();
+            let (step, mut turn) = ((subscribers.len() / pool.len()).min(topics_max).max(1), number);
+            subscribers.retain(|at| {
+                turn += 1;
+                let topics = &members[*at].topics;
+                let would_be_idle = assigned[*at].is_empty() && topics.last() == Some(topic);
+                turn % step == 0 || topics.len() <= topics_max || would_be_idle
+            });
+        }
         let previous: Vec<&Partitions> = subscribers.iter().map(|at| members[*at].previous).collect();
         for (at, partitions) in subscribers.into_iter().zip(distribute(&pool, &previous)) {
             for (topic, partition) in partitions {
@@ -40,7 +55,7 @@ pub(crate) fn assign(members: &[Subscriber<'_>], assignable: &Partitions) -> Vec
     assigned
 }
 
-/// Distributes a pool of partitions over members that subscribe to all of them. Every partition gets a member, and
+/// Distributes a sorted pool of partitions over members that subscribe to all of them. Every partition gets a member, and
 /// every member a partition.
 fn distribute(pool: &[Partition], previous: &[&Partitions]) -> Vec<BTreeSet<Partition>> {
     let members = previous.len();
@@ -50,7 +65,9 @@ fn distribute(pool: &[Partition], previous: &[&Partitions]) -> Vec<BTreeSet<Part
     let sharing = members.div_ceil(pool.len());
     let mut vacancies: BTreeMap<Partition, usize> = pool.iter().map(|partition| (*partition, sharing)).collect();
     let still_assignable = |held: &&Partitions| -> Vec<Partition> {
-        let held = held.iter().flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)));
+        let held = held
+            .range(pool[0].0..=pool[pool.len() - 1].0)
+            .flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)));
         held.filter(|partition| vacancies.contains_key(partition)).collect()
     };
     let held: Vec<Vec<Partition>> = previous.iter().map(still_assignable).collect();

@@ -30,7 +30,7 @@ pub(crate) use self::records::{Change, parse_record};
 use crate::cluster::ClusterView;
 use crate::context::Context;
 use crate::footprint::{of_client, of_named, of_names, of_nested, of_set, of_texts};
-use crate::kind::{Committer, GroupKind, RetentionStart};
+use crate::kind::{Committer, GroupKind, RetentionStart, union};
 use crate::records::Record;
 
 /// The group type and the protocol type of share groups.
@@ -115,7 +115,7 @@ impl GroupKind for ShareGroup {
     }
 
     fn subscribed_topics(&self) -> BTreeSet<&str> {
-        self.members.values().flat_map(|member| &member.info.topics).map(String::as_str).collect()
+        union(self.members.values().map(|member| &member.info.topics))
     }
 
     /// A share group never expires.

@@ -309,13 +309,11 @@ impl ShareGroup {
     }
 
     /// Forgets deleted topics. The share coordinators delete their state by themselves.
-    pub fn on_topics_deleted(&mut self, topics: impl Iterator<Item = Uuid>, cx: &mut Context) {
+    pub fn on_topics_deleted(&mut self, topics: &BTreeSet<Uuid>, cx: &mut Context) {
         let mut next = self.partitions.clone();
-        for topic in topics {
-            next.initializing.0.remove(&topic);
-            next.initialized.0.remove(&topic);
-            next.deleting.remove(&topic);
-        }
+        next.initializing.0.retain(|topic, _| !topics.contains(topic));
+        next.initialized.0.retain(|topic, _| !topics.contains(topic));
+        next.deleting.retain(|topic, _| !topics.contains(topic));
         self.set_partitions(next);
         self.write(cx);
     }

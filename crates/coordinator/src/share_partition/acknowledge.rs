@@ -172,9 +172,9 @@ impl SharePartition {
         }
     }
 
-    /// Releases the records of a member whose session has ended.
-    pub fn release_member(&mut self, member: &str) {
-        self.release(FailureCause::SessionClosed, |lock| lock.member.id == member);
+    /// Releases the records of the members whose sessions have ended.
+    pub fn release_members(&mut self, has_left: impl Fn(&str) -> bool) {
+        self.release(FailureCause::SessionClosed, |lock| has_left(&lock.member.id));
     }
 
     /// The records are available at once. A lost write only costs a delivery count.

@@ -427,7 +427,7 @@ impl Model {
             }
             28 | 29 => self.store(false),
             30 => {
-                self.partition.release_member(&id.to_string());
+                self.partition.release_members(|member| member == id.to_string());
                 self.drop_locks(|holder, _| holder == id);
             }
             _ => self.change_leader(),

@@ -10,6 +10,8 @@ use super::configure::TaskLayout;
 use super::tasks::{Role, TaskId, TaskOffsets, Tasks};
 
 pub(super) const NAME: &str = "sticky";
+/// If the members report state for more tasks than this in sum, each counts with an equal part. The other tasks may restore their state.
+const TASK_OFFSETS_MAX: usize = 200_000;
 
 pub(super) struct MemberSpec<'a> {
     pub process: &'a str,
@@ -46,6 +48,8 @@ impl<'a> TaskHistory<'a> {
     fn new(members: &[MemberSpec<'a>]) -> Self {
         let mut active = BTreeMap::new();
         let mut ranked = Vec::new();
+        let is_large = members.iter().map(|member| member.task_offsets.len()).sum::<usize>() > TASK_OFFSETS_MAX;
+        let offsets_max = if is_large { TASK_OFFSETS_MAX / members.len() } else { usize::MAX };
         for (at, member) in members.iter().enumerate() {
             let is_standby = |task| member.assigned.get(task).is_some_and(|holding| holding.role == Role::Standby);
             for (task, holding) in member.assigned {
@@ -55,10 +59,10 @@ impl<'a> TaskHistory<'a> {
                     ranked.push((false, Reverse(member.task_offsets.get(task).copied().unwrap_or(0)), at, task));
                 }
             }
-            let on_disk = member.task_offsets.iter().filter(|(task, _)| !is_standby(task));
+            let on_disk = member.task_offsets.iter().take(offsets_max).filter(|(task, _)| !is_standby(task));
             ranked.extend(on_disk.map(|(task, offset)| (true, Reverse(*offset), at, task)));
         }
-        ranked.sort_unstable();
+        ranked.sort_by_key(|(is_on_disk, offset, ..)| (*is_on_disk, *offset));
         let mut with_state: BTreeMap<&TaskId, Vec<usize>> = BTreeMap::new();
         ranked.into_iter().for_each(|(.., member, task)| with_state.entry(task).or_default().push(member));
         Self { active, with_state }

@@ -14,6 +14,9 @@ use crate::context::Context;
 use crate::events::{ClientInfo, ShardEvent};
 use crate::records::Record;
 
+/// One run of the timer removes at most this many members. It is due again at once for the others.
+const FENCED_MAX: usize = 1_000;
+
 impl StreamsGroup {
     /// Handles a heartbeat with epoch -1, or with epoch -2 from a static member that leaves temporarily.
     pub fn leave(
@@ -40,7 +43,7 @@ impl StreamsGroup {
             self.make(Change::CurrentAssignment(id.to_owned(), Some(current)), records);
             self.members.get_mut(id).into_iter().for_each(|member| member.revoke_until_ms = None);
         } else {
-            self.fence_member(id, "left", records, cx);
+            self.fence_members(&[(id.to_owned(), "left")], records, cx);
         }
         let member_id = id.to_owned().into();
         Ok(StreamsGroupHeartbeatResponse { member_id, member_epoch: request.member_epoch, ..Default::default() })
@@ -55,10 +58,13 @@ impl StreamsGroup {
         }
     }
 
-    fn fence_member(&mut self, id: &str, cause: &'static str, records: &mut Vec<Record>, cx: &mut Context) {
-        self.report_rebalance(id, cause, cx);
-        self.drop_member(id, records);
-        let epoch = self.metadata.epoch.saturating_add(1);
+    /// The group's record can be large, so it is written once for all members.
+    fn fence_members(&mut self, members: &[(String, &'static str)], records: &mut Vec<Record>, cx: &mut Context) {
+        for (id, cause) in members {
+            self.report_rebalance(id, cause, cx);
+            self.drop_member(id, records);
+        }
+        let epoch = self.metadata.epoch.saturating_add(members.len() as i32);
         self.make(Change::Group(Some(GroupMetadata { epoch, ..self.metadata.clone() })), records);
         if self.members.is_empty() {
             self.make(Change::Assignment(Some((epoch, 0))), records);
@@ -71,21 +77,18 @@ impl StreamsGroup {
     pub fn on_timer(&mut self, cx: &mut Context, now: Now) {
         self.wake_ms = i64::MAX;
         let overdue = self.members.iter().filter(|(_, member)| member.deadline() <= now.mono_ms);
-        let overdue: Vec<_> = overdue.map(|(id, member)| (id.clone(), member.session_end_ms <= now.mono_ms)).collect();
-        let mut records = Vec::new();
-        for (id, has_expired) in overdue {
-            let cause = match has_expired {
-                true => "sent no heartbeat within its session timeout",
-                false => "did not revoke its tasks in time",
-            };
-            self.fence_member(&id, cause, &mut records, cx);
+        let overdue = overdue.take(FENCED_MAX).map(|(id, member)| match member.session_end_ms <= now.mono_ms {
+            true => (id.to_string(), "sent no heartbeat within its session timeout"),
+            false => (id.to_string(), "did not revoke its tasks in time"),
+        });
+        let (overdue, mut records) = (Vec::from_iter(overdue), Vec::new());
+        if !overdue.is_empty() {
+            self.fence_members(&overdue, &mut records, cx);
+            cx.write_group(&self.id, records);
         }
         // DIFFERS: Kafka assigns a streams group's tasks when its initial delay ends. Here the next heartbeat does, so that the work
         // counts for its client. Members learn their tasks no later.
         self.delayed_until_ms.take_if(|until_ms| *until_ms <= now.mono_ms);
-        if !records.is_empty() {
-            cx.write_group(&self.id, records);
-        }
         self.set_timer(self.next_deadline(), cx);
     }
 }

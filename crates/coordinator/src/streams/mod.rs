@@ -96,6 +96,7 @@ impl GroupKind for StreamsGroup {
         });
         of_members.sum::<usize>()
             + of_map(&self.members)
+            + self.metadata.assignment_configs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
             + of_texts([&self.obstacle, &self.shutdown_requester])
             + of_named(&self.target, of_map)
             + of_named(&self.static_members, String::len)

@@ -72,7 +72,7 @@ fn assignments_equal_kafkas_or_are_as_good() {
     let (mut same, mut steps_of_uniform, mut kept, mut kept_by_kafka) = (0, 0, 0, 0);
     for step in steps() {
         let spec = |(id, instance, topics, assigned): &'static (String, Option<String>, BTreeSet<Uuid>, Partitions)| {
-            MemberSpec { id, instance: instance.as_deref(), topics: topics.clone(), assigned }
+            MemberSpec { id, instance: instance.as_deref(), topics, assigned }
         };
         let step: &'static Step = Box::leak(Box::new(step));
         let members: Vec<MemberSpec<'_>> = step.members.iter().map(spec).collect();

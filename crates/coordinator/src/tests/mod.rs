@@ -13,6 +13,7 @@ use crate::*;
 mod assignors;
 mod cluster;
 mod consumer;
+mod large;
 mod seeded;
 mod share;
 mod streams;

@@ -5,7 +5,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use super::state::{NO_EPOCH, NO_ID, Transaction, is_exhausted};
-use super::{Entry, TransactionResponse, TransactionShard, TransactionState};
+use super::{CHECK_PAUSE_MS, CHECK_WORK_MAX, Entry, TransactionResponse, TransactionShard, TransactionState};
 use crate::machine::{Producer, Token};
 
 /// How the producer epoch of a request relates to the stored one.
@@ -166,11 +166,18 @@ impl TransactionShard {
         };
         let late = self.ongoing.iter().filter(|id| self.entries.get(*id).is_some_and(is_late));
         self.has_unaborted = false;
-        for id in late.cloned().collect::<Vec<_>>() {
+        let mut partitions = 0;
+        let late = Vec::from_iter(late.cloned());
+        for id in late {
+            if partitions >= CHECK_WORK_MAX {
+                self.abort_due_ms = now.mono_ms + CHECK_PAUSE_MS;
+                return;
+            }
             match self.fence_and_abort(&id, now) {
                 Ok(()) => {
                     tracing::info!(transactional_id = id, "transaction timed out and is aborted");
                     self.report_revocation(&id, true, now);
+                    partitions += 1 + self.entries[&id].current.partitions.len();
                 }
                 // No spare producer id is available. The next check tries again.
                 Err(_) => self.has_unaborted = true,

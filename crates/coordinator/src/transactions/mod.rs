@@ -33,6 +33,9 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 
 /// The maximum number of tombstones in one batch.
 const TOMBSTONES_MAX: usize = 256;
+/// A periodic check pauses after it has expired this many ids, or has aborted transactions with this many partitions.
+const CHECK_WORK_MAX: usize = 2_000;
+const CHECK_PAUSE_MS: i64 = 100;
 
 /// Bugs that tests switch on to prove that a checker detects them. A real node has all of them off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -318,7 +321,11 @@ impl TransactionShard {
     fn expire_ids(&mut self, now: Now) {
         let oldest_ms = now.wall_ms - self.config.expiration_ms;
         let is_old = |e: &Entry| !e.is_busy() && e.current.state.is_idle() && e.current.updated_ms <= oldest_ms;
-        let old: Vec<String> = self.entries.iter().filter(|(_, e)| is_old(e)).map(|(id, _)| id.clone()).collect();
+        let old: Vec<String> =
+            self.entries.iter().filter(|(_, e)| is_old(e)).take(CHECK_WORK_MAX).map(|(id, _)| id.clone()).collect();
+        if old.len() == CHECK_WORK_MAX {
+            self.expire_due_ms = now.mono_ms + CHECK_PAUSE_MS;
+        }
         for ids in old.chunks(TOMBSTONES_MAX) {
             tracing::info!(ids = ids.len(), "transactional ids expire after transactional.id.expiration.ms");
             for id in ids {

@@ -55,30 +55,30 @@ impl TransactionShard {
 
     /// Applies all valid additions with a single record.
     fn add(&mut self, id: &str, additions: Vec<Addition>, now: Now) {
-        let Some(entry) = self.entries.get(id) else { return };
-        let is_open = entry.current.state == TransactionState::Ongoing;
-        let mut next = entry.current.next(TransactionState::Ongoing, now.wall_ms);
-        if entry.current.state.is_idle() {
-            next.start_ms = now.wall_ms;
-        }
-        let mut answers = Vec::new();
-        let mut changes_state = false;
+        let (mut answers, mut added, mut client_version) = (Vec::new(), Vec::new(), 0);
         for addition in additions {
             if let Err(code) = self.check_producer(id, addition.producer) {
                 self.report_refusal(id, addition.producer, code, &addition.partitions);
                 self.respond(addition.token, TransactionResponse::Added(code));
                 continue;
             }
-            changes_state |= !is_open || !addition.partitions.iter().all(|p| next.partitions.contains(p));
-            next.client_version = addition.client_version;
-            next.partitions.extend(addition.partitions);
+            client_version = addition.client_version;
+            added.extend(addition.partitions);
             answers.push((addition.token, TransactionResponse::Added(ErrorCode::None)));
         }
-        if changes_state && !answers.is_empty() {
-            self.write_and_answer(id, next, answers);
-        } else {
-            answers.into_iter().for_each(|(token, answer)| self.respond(token, answer));
+        let Some(current) = self.entries.get(id).map(|entry| &entry.current).filter(|_| !answers.is_empty()) else {
+            return;
+        };
+        if current.state == TransactionState::Ongoing && added.iter().all(|p| current.partitions.contains(p)) {
+            return answers.into_iter().for_each(|(token, answer)| self.respond(token, answer));
         }
+        let mut next = current.next(TransactionState::Ongoing, now.wall_ms);
+        if current.state.is_idle() {
+            next.start_ms = now.wall_ms;
+        }
+        next.client_version = client_version;
+        next.partitions.extend(added);
+        self.write_and_answer(id, next, answers);
     }
 
     /// Applies the waiting additions once the state change is complete.

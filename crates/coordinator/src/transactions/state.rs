@@ -142,8 +142,8 @@ impl Transaction {
     pub fn check(&self) {
         assert!(self.producer_id >= 0 && self.epoch >= 0);
         match self.state {
-            TransactionState::Ongoing => assert!(!self.partitions.is_empty(), "an open transaction has no partitions"),
-            TransactionState::PrepareCommit | TransactionState::PrepareAbort => {}
+            // An addition without partitions opens a transaction too.
+            TransactionState::Ongoing | TransactionState::PrepareCommit | TransactionState::PrepareAbort => {}
             _ => assert!(self.partitions.is_empty(), "{} with partitions", self.state.name()),
         }
     }

@@ -9,7 +9,7 @@ use super::keys::{ConfigType, Update, broker_key};
 use super::listeners::{self, MAX_CONNECTIONS, MAX_CREATION_RATE, own_key};
 use super::node::{LogTimes, Problems, conflicts};
 use super::validate::{check, list};
-use super::{DynamicConfigs, NodeConfig, Settings, classes, relations, remote_rules, sasl, synonyms, tls};
+use super::{DynamicConfigs, NodeConfig, Settings, classes, providers, relations, remote_rules, sasl, synonyms, tls};
 
 /// Kafka's thread pools, which one change may at most halve or double.
 const THREADS: &[&str] = &[
@@ -32,7 +32,10 @@ impl NodeConfig {
     pub fn with_dynamic(&self, dynamic: DynamicConfigs<'_>) -> NodeConfig {
         let (config, problem) = self.if_dynamic(dynamic);
         if let Some(why) = problem {
-            tracing::error!(why, "the dynamic TLS and SASL settings are invalid, so those of the file still apply");
+            tracing::error!(
+                why,
+                "some dynamic TLS or SASL settings are invalid, so those of the file apply in their place"
+            );
         }
         config
     }
@@ -47,10 +50,17 @@ impl NodeConfig {
         let mut problems = Problems::default();
         classes::refuse(&values, &mut problems);
         let sasl = sasl::read(&values, &config, &mut problems);
+        let before_tls = problems.count();
         let tls = tls::read(&values, &config, &mut problems);
+        let is_tls_valid = problems.count() == before_tls;
         match problems.messages().into_iter().next() {
             None => (NodeConfig { sasl, tls, ..config }, None),
-            problem => (config, problem),
+            // The file may still have users and authorities that the valid settings have removed.
+            problem => {
+                let mut config = if is_tls_valid { NodeConfig { tls, ..config } } else { config };
+                sasl::read_valid_listeners(&values, &mut config.sasl);
+                (config, problem)
+            }
         }
     }
 
@@ -93,6 +103,11 @@ impl NodeConfig {
         }
         for (name, value) in changed {
             let name = name.as_str();
+            // DIFFERS: Kafka resolves references to config providers in dynamic broker configs. Zwirn refuses them.
+            let is_new = now.layers().all(|(_, layer)| layer.get(name) != Some(value));
+            if is_new && providers::has_reference(value, &values_then) {
+                return Err(format!("{name} refers to a config provider, which works only in the node's file"));
+            }
             match own_key(name) {
                 // The keys of a listener that does not exist cannot be validated.
                 Some((listener, _)) if !self.listeners.iter().any(|l| l.name.to_ascii_lowercase() == listener) => {}

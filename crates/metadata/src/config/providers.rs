@@ -66,6 +66,12 @@ pub(super) fn resolve(
     Ok(out)
 }
 
+/// Whether the value refers to one of the providers in `entries`.
+pub(super) fn has_reference(value: &str, entries: &BTreeMap<&str, &str>) -> bool {
+    let names = || list(entries.get("config.providers").copied().unwrap_or_default());
+    value.contains("${") && names().iter().any(|name| value.contains(&format!("${{{name}:")))
+}
+
 fn named(name: &str, entries: &BTreeMap<&str, &str>) -> Result<NamedProvider, (String, String)> {
     let key = format!("config.providers.{name}.class");
     let Some(class) = entries.get(key.as_str()).map(|class| class.trim()) else {

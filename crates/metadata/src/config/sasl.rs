@@ -16,7 +16,7 @@ use security::scram::Password;
 use super::keys::broker_key;
 use super::listeners::own_key;
 use super::node::{NodeConfig, Problems};
-use super::providers::ProviderInputs;
+use super::providers::{ProviderInputs, has_reference};
 use super::validate::{check, list};
 
 const JAAS: &str = "sasl.jaas.config";
@@ -273,6 +273,17 @@ fn known(name: &str, key: &str, problems: &mut Problems<'_>) -> Option<Mechanism
     mechanism
 }
 
+/// Replaces the settings of each listener for which `values` has valid ones.
+pub(super) fn read_valid_listeners(values: &BTreeMap<&str, &str>, sasl: &mut Sasl) {
+    for (name, listener) in &mut sasl.listeners {
+        let mut problems = Problems::default();
+        let new = read_listener(name, values, &sasl.file, &mut problems);
+        if problems.count() == 0 {
+            *listener = Arc::new(new);
+        }
+    }
+}
+
 fn read_listener(
     name: &str,
     values: &BTreeMap<&str, &str>,
@@ -293,6 +304,8 @@ fn read_listener(
         let mut at = MechanismSettings { listener: name, mechanism, values, file, problems };
         if mechanism == Mechanism::Plain {
             listener.users = at.users();
+            // Only the file's references are resolved. One in a stored dynamic value must not become the password.
+            listener.users.retain(|_, password| !has_reference(password.reveal(), values));
         }
         if mechanism.is_external() {
             let settings = at.settings();
@@ -365,6 +378,16 @@ mod tests {
         let then = DynamicConfigs { broker: Some(&own), cluster: None };
         assert_eq!(config.check_change(DynamicConfigs::default(), then, &own), Ok(()));
         assert!(config.with_dynamic(then).sasl.listeners["CLIENTS"].users.contains_key("bob"));
+        // An invalid value elsewhere does not bring the file's user back.
+        let broken = BTreeMap::from([(INTER_BROKER.to_owned(), "NONE".to_owned())]);
+        let (mixed, problem) = config.if_dynamic(DynamicConfigs { cluster: Some(&broken), ..then });
+        assert!(problem.is_some() && !mixed.sasl.listeners["CLIENTS"].users.contains_key("alice"));
+        // A provider's reference is refused, and a stored one is no password.
+        let referring = own.iter().map(|(key, value)| (key.clone(), value.replace("hunter2", "${env:A}")));
+        let own = referring.chain([("config.providers".to_owned(), "env".to_owned())]).collect();
+        let then = DynamicConfigs { broker: Some(&own), cluster: None };
+        assert!(config.check_change(DynamicConfigs::default(), then, &own).unwrap_err().contains("config provider"));
+        assert!(!config.with_dynamic(then).sasl.listeners["CLIENTS"].users.contains_key("bob"));
     }
 
     #[test]

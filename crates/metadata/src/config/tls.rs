@@ -26,6 +26,12 @@ pub struct TlsListener {
 }
 
 impl TlsListener {
+    /// Whether both have the same settings for the certificates of clients.
+    pub fn trusts_like(&self, other: &TlsListener) -> bool {
+        let keys = ["ssl.client.auth", "ssl.truststore.location", "ssl.truststore.certificates"];
+        keys.iter().all(|key| self.get(key) == other.get(key))
+    }
+
     pub fn get(&self, key: &str) -> Option<&str> {
         self.keys.get(key).map(String::as_str)
     }

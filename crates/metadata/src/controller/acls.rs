@@ -63,8 +63,8 @@ impl Controller {
                     for &(id, acl) in candidates.iter().filter(|(_, acl)| filter.matches(acl)) {
                         deleted.insert(id);
                         result.matching_acls.push(matching(acl));
-                        // The response repeats an ACL for each filter that matches it.
-                        matches += 1;
+                        // The response repeats an ACL for each filter that matches it. One with long names counts several times.
+                        matches += 1 + (acl.resource_name.len() + acl.principal.len() + acl.host.as_str().len()) / 512;
                         if deleted.len() > RECORDS_MAX_PER_OPERATION || matches > 3 * RECORDS_MAX_PER_OPERATION {
                             // A client could mistake a partial result for a complete one, so nothing is deleted.
                             let why = format!(

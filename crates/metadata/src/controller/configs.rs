@@ -19,7 +19,7 @@ use crate::image::{ConfigResource, MetadataImage, RESTORE_KEY};
 use crate::mirror::KEY_PREFIX;
 
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
-const VALUE_CHARS_MAX: usize = i16::MAX as usize;
+const VALUE_BYTES_MAX: usize = i16::MAX as usize;
 
 /// A key and its new value. `None` deletes the key.
 pub(super) type Change = (String, Option<String>);
@@ -87,8 +87,8 @@ impl Controller {
                     resource.configs.iter().map(|c| (c.name.to_string(), c.value.as_deref().map(str::to_owned)));
                 let mut changes: Vec<Change> = named.collect();
                 let present = self.image.configs.get(&target).into_iter().flat_map(|entries| entries.keys());
-                let missing =
-                    present.filter(|key| *key != RESTORE_KEY && !resource.configs.iter().any(|c| c.name == **key));
+                let kept = BTreeSet::from_iter(resource.configs.iter().map(|c| &*c.name).chain([RESTORE_KEY]));
+                let missing = present.filter(|key| !kept.contains(key.as_str()));
                 let missing: Vec<Change> = missing.map(|key| (key.clone(), None)).collect();
                 changes.extend(missing);
                 self.config_records(&target, changes, forwarded, &mut records)
@@ -129,8 +129,8 @@ impl Controller {
                 Some(value) if name == RESTORE_KEY && after.get(&name) != Some(value) => {
                     return invalid(format!("only `zwirn metadata restore` sets {name}"));
                 }
-                Some(value) if value.encode_utf16().count() > VALUE_CHARS_MAX => {
-                    return invalid(format!("the value of {name} is longer than {VALUE_CHARS_MAX} characters"));
+                Some(value) if value.len() > VALUE_BYTES_MAX => {
+                    return invalid(format!("the value of {name} is longer than {VALUE_BYTES_MAX} bytes"));
                 }
                 Some(value) => drop(after.insert(name.clone(), value.clone())),
                 None => drop(after.remove(&name)),
@@ -149,16 +149,11 @@ impl Controller {
             }
         }
         let current = self.image.configs.get(target);
-        for (name, value) in wanted {
-            let is_same = current.and_then(|c| c.get(&name)) == value.as_ref();
-            // KAFKA-14136: a record makes a broker reload the files that its configuration names, so broker records are
-            // written even if the value is unchanged.
-            if is_same && target.kind != BROKER {
-                continue;
-            }
-            check_key_count(records.len() + 1)?;
-            records.push(config_record(target, &name, value.as_deref()));
-        }
+        // KAFKA-14136: a record makes a broker reload the files that its configuration names, so broker records are
+        // written even if the value is unchanged.
+        wanted.retain(|name, value| target.kind == BROKER || current.and_then(|c| c.get(name)) != value.as_ref());
+        check_key_count(records.len() + wanted.len())?;
+        records.extend(wanted.iter().map(|(name, value)| config_record(target, name, value.as_deref())));
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::*;
 
 use super::activation::config_record;
+use super::configs::repeated;
 use super::{ApiError, Controller, ControllerResult, MIN_INSYNC_REPLICAS, Record, own, refused};
 use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
 use crate::image::ConfigResource;
@@ -28,6 +29,10 @@ impl Controller {
         request: &UpdateFeaturesRequest<'_>,
         raise: RaiseKraftVersion<'_>,
     ) -> ControllerResult<UpdateFeaturesResponse<'static>> {
+        // DIFFERS: Kafka applies the last update of a feature that a request names twice. Zwirn refuses the request.
+        if !repeated(request.feature_updates.iter().map(|update| &*update.feature).collect()).is_empty() {
+            return all_failed(ApiError::new(ErrorCode::InvalidRequest, "the request names a feature twice"));
+        }
         let mut records = Vec::new();
         let mut kraft_version = None;
         let mut raise =

@@ -22,41 +22,57 @@ pub struct Preprocessed {
     pub tries: Option<(usize, Trial)>,
 }
 
-/// A resource of a request: its type, name, keys and changes. The changes are `None` if they are invalid, which the
-/// controller will report.
-type Resource<'a> = (i8, &'a str, Vec<&'a str>, Option<Vec<Change>>);
+/// A resource of a request: its type, name and keys.
+type Resource<'a> = (i8, &'a str, Vec<&'a str>);
 
 impl Preprocessed {
-    pub fn incremental(image: &MetadataImage, file: &NodeConfig, request: &IncrementalAlterConfigsRequest<'_>) -> Self {
-        let resources = request.resources.iter().map(|r| {
-            let target = ConfigResource { kind: r.resource_type, name: r.resource_name.to_string() };
-            let changes = r.configs.iter().map(|config| incremental_change(image, &target, config).ok()).collect();
-            (r.resource_type, r.resource_name.as_ref(), r.configs.iter().map(|c| c.name.as_ref()).collect(), changes)
-        });
-        preprocess(image, file, resources.collect(), true)
+    /// The values of a client that may not alter the cluster are not looked at.
+    pub fn incremental(
+        image: &MetadataImage,
+        file: &NodeConfig,
+        request: &IncrementalAlterConfigsRequest<'_>,
+        may_alter: bool,
+    ) -> Self {
+        let all = &request.resources;
+        let resources =
+            all.iter().map(|r| (r.resource_type, &*r.resource_name, r.configs.iter().map(|c| &*c.name).collect()));
+        let target = ConfigResource::broker(file.node_id);
+        let changes = |at: usize| {
+            may_alter.then_some(&all[at].configs)?.iter().map(|c| incremental_change(image, &target, c).ok()).collect()
+        };
+        preprocess(image, file, resources.collect(), &changes, true)
     }
 
     pub fn whole(image: &MetadataImage, file: &NodeConfig, request: &AlterConfigsRequest<'_>) -> Self {
-        let resources = request.resources.iter().map(|r| {
-            let change = |c: &alter_configs_request::AlterableConfig<'_>| {
-                c.value.as_deref().map(|value| (c.name.to_string(), Some(value.to_owned())))
-            };
-            let changes = r.configs.iter().map(change).collect();
-            (r.resource_type, r.resource_name.as_ref(), r.configs.iter().map(|c| c.name.as_ref()).collect(), changes)
-        });
-        preprocess(image, file, resources.collect(), false)
+        let all = &request.resources;
+        let resources =
+            all.iter().map(|r| (r.resource_type, &*r.resource_name, r.configs.iter().map(|c| &*c.name).collect()));
+        let change = |c: &alter_configs_request::AlterableConfig<'_>| {
+            c.value.as_deref().map(|value| (c.name.to_string(), Some(value.to_owned())))
+        };
+        preprocess(image, file, resources.collect(), &|at| all[at].configs.iter().map(change).collect(), false)
     }
 }
 
-fn preprocess(image: &MetadataImage, file: &NodeConfig, all: Vec<Resource<'_>>, is_incremental: bool) -> Preprocessed {
+/// `changes` returns those of a resource, or `None` if they are invalid, which the controller will report.
+fn preprocess(
+    image: &MetadataImage,
+    file: &NodeConfig,
+    all: Vec<Resource<'_>>,
+    changes: &dyn Fn(usize) -> Option<Vec<Change>>,
+    is_incremental: bool,
+) -> Preprocessed {
     let duplicates: BTreeSet<(i8, &str)> = repeated(all.iter().map(|(kind, name, ..)| (*kind, *name)).collect());
     let mut out = Preprocessed::default();
-    for (at, (kind, name, keys, changes)) in all.into_iter().enumerate() {
+    for (at, (kind, name, keys)) in all.into_iter().enumerate() {
         let is_valid = check_duplicates(duplicates.contains(&(kind, name)), keys).is_ok();
         if kind == BROKER_LOGGER && is_incremental && is_valid {
             out.loggers.push(at);
         }
-        let Some(changes) = changes.filter(|_| kind == BROKER && !name.is_empty() && is_valid) else { continue };
+        let Some(changes) = Some(at).filter(|_| kind == BROKER && !name.is_empty() && is_valid).and_then(changes)
+        else {
+            continue;
+        };
         match check_own(image, file, name, changes, is_incremental) {
             Ok(trial) if trial.is_empty() => {}
             Ok(trial) => out.tries = Some((at, trial)),

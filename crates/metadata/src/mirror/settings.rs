@@ -255,8 +255,10 @@ impl MirrorSettings {
         for (key, value) in values {
             if !is_known_key(key) || key.len() > NAME_BYTES_MAX {
                 return Err(format!("{key:.100} is not a setting of a mirror"));
-            } else if value.len() > VALUE_BYTES_MAX {
-                return Err(format!("{key} is longer than {VALUE_BYTES_MAX} bytes"));
+            }
+            let bytes_max = if key == SOURCE_CLUSTER_ID { NAME_BYTES_MAX } else { VALUE_BYTES_MAX };
+            if value.len() > bytes_max {
+                return Err(format!("{key} is longer than {bytes_max} bytes"));
             }
         }
         if client_protocol(values)?.has_login() {

@@ -48,7 +48,11 @@ impl Handshaker {
         &self.keys
     }
 
-    pub fn follow_config(&mut self, config: &NodeConfig, workers: &Workers) {
+    /// A starting node accepts no further connection before it has the dynamic keys, because its file may trust revoked authorities.
+    pub fn follow_config(&mut self, config: &NodeConfig, workers: &Workers, is_starting: bool) {
+        if is_starting {
+            return self.keys.reload(config);
+        }
         self.keys.keep(config, workers, clock::mono_ms(), true);
     }
 

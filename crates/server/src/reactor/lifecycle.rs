@@ -23,6 +23,10 @@ impl Lifecycle {
         Lifecycle { signals, supervisor, started_ms, status_at_ms: started_ms, is_shutting_down: false }
     }
 
+    pub fn is_starting(&self) -> bool {
+        self.status_at_ms != i64::MAX
+    }
+
     pub fn is_shutting_down(&self) -> bool {
         self.is_shutting_down
     }

@@ -243,7 +243,7 @@ impl Services {
         if let Err(error) = self.workers.want_cleaners(config.log_cleaner_threads.max(0) as usize) {
             tracing::error!(%error, "log.cleaner.threads: the node cannot start another thread");
         }
-        self.handshaker.follow_config(&config, &self.workers);
+        self.handshaker.follow_config(&config, &self.workers, self.lifecycle.is_starting());
         self.logins.follow_config(&config, &mut self.workers);
         self.acceptor.follow_config(config.clone(), &self.workers);
         self.pages.follow(http_settings(&config, self.handshaker.keys()));

@@ -192,7 +192,10 @@ impl Log {
             let Some(found) = found.filter(|f| f.at > walk.position && f.header.partition_leader_epoch >= epoch) else {
                 break;
             };
-            let may_be_torn = options.evidence != Evidence::CleanShutdown && walk.next_offset >= options.recovery_point;
+            let may_be_torn = options.evidence != Evidence::CleanShutdown
+                && walk.next_offset >= options.recovery_point
+                && next_base == Offset::MAX
+                && !self.damage.as_ref().is_some_and(|damage| damage.overlaps(&(walk.next_offset..found.first_offset)));
             if may_be_torn && scanner.is_inside_torn_batch(walk.position, found.at)? {
                 break;
             }

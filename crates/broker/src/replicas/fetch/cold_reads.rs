@@ -353,10 +353,10 @@ impl ColdReads {
         self.end_part_of(part.operation, results)
     }
 
-    fn end_part_of(&mut self, id: u64, mut results: ReadResults) -> Option<Completion> {
+    fn end_part_of(&mut self, id: u64, results: ReadResults) -> Option<Completion> {
         let mut operation = self.operations.remove(&id).expect("it waits for this part");
         operation.parts_left -= 1;
-        operation.results.append(&mut results);
+        operation.results.extend(results);
         if operation.parts_left > 0 {
             let partial = match operation.then {
                 Continuation::Fetch(id) => Some(Completion {

@@ -186,6 +186,8 @@ impl FetchPlanner<'_> {
             let action = match self.table.get(key).as_deref() {
                 _ if !rights.are_all() && !world.image.topics.get(&key.topic_id).is_none_or(may_read) => Action::Deny,
                 None => Action::Absent,
+                // The name of a deleted topic is unknown, and so are its ACLs.
+                Some(_) if !rights.are_all() && !world.image.topics.contains_key(&key.topic_id) => Action::Absent,
                 Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
                 Some(replica) if self.pacer.holds_fetch(&replica.partition, wait.reader, entry.offset, world) => {
                     Action::Throttle
@@ -201,8 +203,10 @@ impl FetchPlanner<'_> {
         let has_refusal =
             partitions.iter().any(|part| matches!(part.action, Action::Redirect(_) | Action::Deny | Action::Absent));
         if has_refusal {
-            // Kafka lists the partitions that do not exist last.
-            partitions.sort_by_key(|part| world.image.partition(part.key.topic_id, part.key.partition).is_none());
+            // Kafka lists the partitions that do not exist last. The order must not reveal those of a denied topic.
+            partitions.sort_by_key(|part| {
+                part.action != Action::Deny && world.image.partition(part.key.topic_id, part.key.partition).is_none()
+            });
         }
         FetchPlan { partitions, is_urgent: has_missing || has_refusal, changes }
     }

@@ -330,7 +330,7 @@ pub(in crate::replicas) fn fetch_source(
         Reader::Consumer { .. } => SessionOwner::Consumer(cx.client_key().number()),
     };
     let mut orphans = Vec::new();
-    let source = sessions.begin(request, cx.reply.version, owner, world, &mut orphans);
+    let source = sessions.begin(request, cx, owner, world, &mut orphans);
     orphans.into_iter().for_each(|(id, code)| notices.push(Notice::RefuseFetch(id, code)));
     source
 }

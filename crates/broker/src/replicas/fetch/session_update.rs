@@ -6,6 +6,9 @@ use protocol::messages::fetch_request::FetchPartition;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{FetchSession, SessionEntry};
+use security::acl::{Operation, ResourceType};
+
+use crate::authorization::Rights;
 
 /// A change of a session's partitions.
 #[derive(Clone, Copy)]
@@ -14,16 +17,29 @@ pub(super) enum Membership {
     Left,
 }
 
+/// Resolves the names of a request without topic ids.
+pub(super) struct TopicNames<'a> {
+    pub image: &'a MetadataImage,
+    pub rights: Rights<'a>,
+}
+
+impl TopicNames<'_> {
+    /// A topic that the client may not read joins no session, so that the response does not reveal whether it exists.
+    fn resolve(&self, name: &str, session: &FetchSession) -> Option<Uuid> {
+        let may_read = || self.rights.may_quietly(Operation::Read, ResourceType::Topic, name);
+        self.image.topic_ids.get(name).copied().filter(|id| session.name_of(*id).is_some() || may_read())
+    }
+}
+
 /// Applies an incremental request, and passes each partition that joins or leaves the session to `report`.
 pub(super) fn apply(
     session: &mut FetchSession,
     request: &FetchRequest<'_>,
-    by_id: bool,
-    image: &MetadataImage,
+    names: Option<&TopicNames<'_>>,
     report: &mut impl FnMut(PartitionKey, Membership),
 ) {
     for topic in &request.forgotten_topics_data {
-        let id = if by_id { Some(topic.topic_id) } else { image.topic_ids.get(topic.topic.as_ref()).copied() };
+        let id = names.map_or(Some(topic.topic_id), |names| names.resolve(&topic.topic, session));
         for partition in &topic.partitions {
             if let Some(key) =
                 id.map(|id| PartitionKey::new(id, *partition)).filter(|key| session.entry(*key).is_some())
@@ -31,26 +47,25 @@ pub(super) fn apply(
                 session.forget(key);
                 report(key, Membership::Left);
             }
-            if !by_id {
+            if names.is_some() {
                 session.forget_missing(&topic.topic, *partition);
             }
         }
     }
-    if !by_id {
-        renew_names(session, image, report);
+    if let Some(names) = names {
+        renew_names(session, names, report);
     }
-    add_partitions(session, request, by_id, image, report);
+    add_partitions(session, request, names, report);
 }
 
 pub(super) fn add_partitions(
     session: &mut FetchSession,
     request: &FetchRequest<'_>,
-    by_id: bool,
-    image: &MetadataImage,
+    names: Option<&TopicNames<'_>>,
     report: &mut impl FnMut(PartitionKey, Membership),
 ) {
     for topic in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
-        let id = if by_id { Some(topic.topic_id) } else { image.topic_ids.get(topic.topic.as_ref()).copied() };
+        let id = names.map_or(Some(topic.topic_id), |names| names.resolve(&topic.topic, session));
         for asked in &topic.partitions {
             match id.map(|id| PartitionKey::new(id, asked.partition)) {
                 Some(key) if session.put(key, entry_of(asked)) => report(key, Membership::Joined),
@@ -58,7 +73,7 @@ pub(super) fn add_partitions(
                 None => session.put_missing(&topic.topic, asked.partition, entry_of(asked)),
             }
         }
-        if let Some(id) = id.filter(|_| !by_id) {
+        if let Some(id) = id.filter(|_| names.is_some()) {
             session.name(id, &topic.topic);
         }
     }
@@ -81,8 +96,8 @@ fn entry_of(asked: &FetchPartition) -> SessionEntry {
 }
 
 /// Topics may have been deleted, created or recreated with a new id.
-fn renew_names(session: &mut FetchSession, image: &MetadataImage, report: &mut impl FnMut(PartitionKey, Membership)) {
-    let is_same = |(topic, name): &(Uuid, &str)| image.topic_ids.get(*name) == Some(topic);
+fn renew_names(session: &mut FetchSession, names: &TopicNames<'_>, report: &mut impl FnMut(PartitionKey, Membership)) {
+    let is_same = |(topic, name): &(Uuid, &str)| names.image.topic_ids.get(*name) == Some(topic);
     let gone: Vec<Uuid> = session.names().filter(|named| !is_same(named)).map(|(topic, _)| topic).collect();
     for topic in gone {
         session.on_topic_deleted(topic).into_iter().for_each(|key| report(key, Membership::Left));
@@ -90,7 +105,7 @@ fn renew_names(session: &mut FetchSession, image: &MetadataImage, report: &mut i
     let created: Vec<(String, PartitionKey)> = session
         .missing()
         .filter_map(|(name, partition)| {
-            Some((name.to_owned(), PartitionKey::new(*image.topic_ids.get(name)?, partition)))
+            Some((name.to_owned(), PartitionKey::new(names.resolve(name, session)?, partition)))
         })
         .collect();
     for (name, key) in created {

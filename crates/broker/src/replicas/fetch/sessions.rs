@@ -13,14 +13,18 @@ use protocol::messages::fetch_request::FetchTopic;
 use protocol::{NodeId, PartitionKey};
 use replication::{FetchSession, MISSING_MAX, SessionCache, SessionId, SessionOwner};
 use rustc_hash::FxHashMap;
+use security::Principal;
 
-use super::session_update::{self, Membership};
+use super::session_update::{self, Membership, TopicNames};
+use crate::authorization::Rights;
+use crate::gateway::Context;
 use crate::limits::{Limit, MemoryBudget, may_hold};
 use crate::world::World;
 
 pub(crate) struct CachedSession {
     id: SessionId,
     owner: SessionOwner,
+    principal: Option<Arc<Principal>>,
     state: Mutex<SessionState>,
 }
 
@@ -137,33 +141,49 @@ impl Sessions {
     pub fn begin(
         &self,
         request: &FetchRequest<'_>,
-        version: i16,
+        cx: &Context,
         owner: SessionOwner,
         world: &World<'_>,
         orphans: &mut Vec<Orphan>,
     ) -> Result<(FetchSource, bool), ErrorCode> {
-        let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
+        let by_id = cx.reply.version >= FetchTopic::TOPIC_ID_SINCE;
+        let names = (!by_id).then(|| {
+            let requester = cx.requester().filter(|_| owner != SessionOwner::Follower);
+            TopicNames { image: world.image, rights: Rights::of(world.image, world.config, requester) }
+        });
+        // DIFFERS: Kafka lets any client that knows a fetch session's id continue or close it. Zwirn lets only its user.
+        let find = || {
+            let cached = self.cache.lock().resume(SessionId(request.session_id), world.now).cloned();
+            cached
+                .filter(|it| it.principal == cx.principal && (it.owner != SessionOwner::Follower || it.owner == owner))
+        };
         if request.session_epoch > 0 {
-            return self.resume(request, by_id, world, orphans);
+            return self.resume(
+                find().ok_or(ErrorCode::FetchSessionIdNotFound)?,
+                request,
+                names.as_ref(),
+                world,
+                orphans,
+            );
         }
-        if request.session_id != 0 {
+        if request.session_id != 0 && find().is_some() {
             self.close(SessionId(request.session_id), orphans);
         }
         let mut session = Box::new(FetchSession::new(by_id));
-        session_update::add_partitions(&mut session, request, by_id, world.image, &mut |_, _| {});
+        session_update::add_partitions(&mut session, request, names.as_ref(), &mut |_, _| {});
         let is_wanted = request.session_epoch == 0 && !session.is_empty();
-        Ok((if is_wanted { self.open(session, owner, world, orphans) } else { FetchSource::Own(session) }, true))
+        Ok((if is_wanted { self.open(session, owner, cx, world, orphans) } else { FetchSource::Own(session) }, true))
     }
 
     fn resume(
         &self,
+        cached: Arc<CachedSession>,
         request: &FetchRequest<'_>,
-        by_id: bool,
+        names: Option<&TopicNames<'_>>,
         world: &World<'_>,
         orphans: &mut Vec<Orphan>,
     ) -> Result<(FetchSource, bool), ErrorCode> {
-        let id = SessionId(request.session_id);
-        let cached = self.cache.lock().resume(id, world.now).cloned().ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        let (id, by_id) = (cached.id, names.is_none());
         let mut state =
             Some(cached.state.lock()).filter(|state| !state.is_closed).ok_or(ErrorCode::FetchSessionIdNotFound)?;
         state.session.resume(request.session_epoch, by_id)?;
@@ -171,7 +191,7 @@ impl Sessions {
         orphans.extend(state.waiting.take().map(|fetch| (fetch, ErrorCode::InvalidFetchSessionEpoch)));
         let before = state.session.size();
         let mut reindex = |key, membership| self.reindex(key, &cached, membership);
-        session_update::apply(&mut state.session, request, by_id, world.image, &mut reindex);
+        session_update::apply(&mut state.session, request, names, &mut reindex);
         let (size, next_epoch) = (state.session.size(), state.session.next_epoch());
         let is_checked = cached.owner != SessionOwner::Follower && size.bytes > before.bytes;
         let is_refused = is_checked && has_too_many_missing(&state.session, world);
@@ -195,6 +215,7 @@ impl Sessions {
         &self,
         session: Box<FetchSession>,
         owner: SessionOwner,
+        cx: &Context,
         world: &World<'_>,
         orphans: &mut Vec<Orphan>,
     ) -> FetchSource {
@@ -207,7 +228,7 @@ impl Sessions {
         let mut cache = self.cache.lock();
         let Some(id) = cache.free_slot(owner, world.now) else { return FetchSource::Own(session) };
         let state = Mutex::new(SessionState { session: *session, waiting: None, is_closed: false });
-        let cached = Arc::new(CachedSession { id, owner, state });
+        let cached = Arc::new(CachedSession { id, owner, principal: cx.principal.clone(), state });
         cache.insert(id, cached.clone(), owner, size, world.now);
         let evicted = cache.take_evicted();
         drop(cache);

@@ -17,7 +17,6 @@ use super::{found_logs, lifecycle_context, offline_logs, removal};
 use crate::gateway::ReplyTo;
 use crate::replicas::following::truncation::{self, TruncationResult};
 use crate::replicas::table::PendingTruncation;
-use crate::replicas::throttles::ThrottleState;
 use crate::replicas::{Outcome, Replica, Replicas, UnclaimedLog, World};
 use crate::settings;
 
@@ -197,7 +196,7 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<bool, StorageError> {
-        let topic_config = self.new.config_of(topic, world);
+        let (topic_config, throttled) = self.new.config_of(topic, key.partition, world);
         let log_config = self.log_config(key, &topic_config, world);
         let (claimed, copy) =
             self.unclaimed.claim(key, topic, state, &mut self.new, &mut lifecycle_context!(self), world)?;
@@ -219,7 +218,6 @@ impl Replicas {
         }
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
-        let throttled = ThrottleState::of(world.image, world.config, topic, key.partition);
         self.table.insert(Replica::new(partition, dir, topic_config, throttled));
         if let Some(copy) = copy {
             let result = self.futures.resume_move(key, copy, state, &mut lifecycle_context!(self), world);
@@ -311,10 +309,9 @@ impl Replicas {
 
     fn configure_replica(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(topic) = self.get(key).map(|p| p.topic.clone()) else { return };
-        let config = self.new.config_of(&topic, world);
+        let (config, throttled) = self.new.config_of(&topic, key.partition, world);
         let log_config = self.log_config(key, &config, world);
         let partition_settings = self.partition_settings(&config, world);
-        let throttled = ThrottleState::of(world.image, world.config, &topic, key.partition);
         let Some(replica) = self.table.get_mut(key) else { return };
         replica.configure(config, log_config, partition_settings, throttled);
         if replica.partition.is_leader_pending() && !replica.partition.log().config().uses_remote_storage() {

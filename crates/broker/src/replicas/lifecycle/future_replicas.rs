@@ -445,7 +445,7 @@ impl FutureReplicas {
         old.cancel_writes();
         // The copy is synced before the original is retired.
         cx.dirs.backlog().order(&to, &from);
-        let due_ms = world.now.mono_ms + replica.topic_config().file_delete_delay_ms;
+        let due_ms = world.now.mono_ms.saturating_add(replica.topic_config().file_delete_delay_ms);
         if let Err(error) = cx.dirs.delete_log(&from, Deletion::Duplicate, id, due_ms) {
             // The replica is already safe in its new directory.
             failed.push(StorageError { path: from.clone(), error });

@@ -17,6 +17,7 @@ use super::offline_logs::can_start_empty;
 use crate::effect::Job;
 use crate::gateway::ReplyTo;
 use crate::replicas::dirs::LogName;
+use crate::replicas::throttles::{ThrottleState, ThrottledPartitions};
 use crate::replicas::{LogDirs, Outcome, Replica, ReplicaTable, ServiceState, Task, World};
 use crate::settings;
 
@@ -37,8 +38,16 @@ pub(in crate::replicas) struct NewReplicas {
     strays_with_records: BTreeSet<PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
-    /// The own settings of the topic that was configured last, and the configuration that results from them.
-    config: Option<(Option<BTreeMap<String, String>>, Arc<TopicConfig>)>,
+    config: Option<CachedConfig>,
+}
+
+/// The own settings of the topic that was configured last, and what results from them.
+struct CachedConfig {
+    own: Option<BTreeMap<String, String>>,
+    /// Another topic with these settings gets the same result. The brokers' own topics have exceptions.
+    is_shared: bool,
+    config: Arc<TopicConfig>,
+    throttled: ThrottledPartitions,
 }
 
 /// The parts of the replicas that decide the directory of a new log.
@@ -247,12 +256,16 @@ impl NewReplicas {
     }
 
     /// Caches the last configuration, because partitions that arrive or change together usually have the same.
-    pub fn config_of(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
-        let (last, own) = (&mut self.config, world.image.topic_configs(topic));
-        if last.as_ref().is_none_or(|(of_last, _)| of_last.as_ref() != own) {
-            *last = Some((own.cloned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
-        }
-        last.as_ref().expect("set above").1.clone()
+    pub fn config_of(&mut self, topic: &str, partition: i32, world: &World<'_>) -> (Arc<TopicConfig>, ThrottleState) {
+        let (own, is_shared) = (world.image.topic_configs(topic), !metadata::is_system_topic(topic));
+        self.config.take_if(|last| last.own.as_ref() != own || !(is_shared && last.is_shared));
+        let last = self.config.get_or_insert_with(|| CachedConfig {
+            own: own.cloned(),
+            is_shared,
+            config: Arc::new(settings::topic_config(world.image, world.config, topic)),
+            throttled: ThrottledPartitions::of(own, world.config.node_id),
+        });
+        (last.config.clone(), last.throttled.state_of(partition))
     }
 
     pub fn report_strays(

@@ -25,7 +25,7 @@ pub(in crate::replicas) fn delete_log(
     // A new topic with this name must not inherit the log's checkpoint entries.
     cx.upkeep.hurry_checkpoints(world.now);
     let id = random_uuid(cx.rng);
-    if let Err(error) = cx.dirs.delete_log(log.dir(), reason, id, world.now.mono_ms + delay_ms) {
+    if let Err(error) = cx.dirs.delete_log(log.dir(), reason, id, world.now.mono_ms.saturating_add(delay_ms)) {
         cx.failures.push(StorageError { path: log.dir().to_owned(), error });
     }
 }
