@@ -278,6 +278,11 @@ impl Context {
         tickets.map(|(_, ticket)| (*ticket, &self.writes[ticket])).filter(move |(_, action)| action.group() == group)
     }
 
+    /// Whether the write is committed or refused.
+    pub fn has_ended(&self, ticket: Ticket) -> bool {
+        ticket < self.next_ticket() && !self.writes.contains_key(&ticket)
+    }
+
     pub fn uncommitted_bytes_of(&self, sender: u64) -> usize {
         self.bytes_by_sender.get(&sender).copied().unwrap_or(0)
     }

@@ -8,8 +8,12 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::cluster::ClusterView;
+use crate::consumer::{Refusal, refuse};
 use crate::context::Context;
 use crate::records::Record;
+
+/// One run of a timer removes at most this many members. It is due again at once for the others.
+pub(crate) const FENCED_MAX: usize = 1_000;
 
 /// The sender of an OffsetCommit or a TxnOffsetCommit.
 pub(crate) struct Committer<'a> {
@@ -89,9 +93,22 @@ pub(crate) trait GroupKind {
 
 /// The topics of all subscriptions. Most members have the same one, and comparing it is quicker than adding it.
 pub(crate) fn union<'a>(subscriptions: impl Iterator<Item = &'a BTreeSet<String>>) -> BTreeSet<&'a str> {
-    let (mut topics, mut previous) = (BTreeSet::new(), None);
-    for names in subscriptions.filter(|names| previous.replace(*names) != Some(names)) {
-        topics.extend(names.iter().map(String::as_str));
+    distinct(subscriptions).into_iter().flatten().map(String::as_str).collect()
+}
+
+/// Every change of a group takes time for each name in its distinct subscriptions.
+pub(crate) fn check_subscriptions<'a>(all: impl Iterator<Item = &'a BTreeSet<String>>) -> Result<(), Refusal> {
+    const NAMES_MAX: usize = 200_000;
+    if distinct(all).into_iter().map(BTreeSet::len).sum::<usize>() > NAMES_MAX {
+        let message = format!("The different subscriptions of the group may name {NAMES_MAX} topics in sum.");
+        return refuse(ErrorCode::GroupMaxSizeReached, message);
     }
-    topics
+    Ok(())
+}
+
+/// Collecting would sort the duplicates too.
+fn distinct<T: Ord>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
+    let mut distinct = BTreeSet::new();
+    distinct.extend(items);
+    distinct
 }

@@ -297,10 +297,12 @@ impl ClassicGroup {
             return None;
         }
         let protocol = self.protocol.clone().unwrap_or_default();
-        let mut topics = BTreeSet::new();
+        const LOOKUPS_MAX: usize = 1_000_000;
+        let (mut topics, mut lookups_left) = (BTreeSet::new(), LOOKUPS_MAX);
         for member in self.members.values() {
             let metadata = member.metadata(&protocol);
             let (_, subscription) = read_subscription(&metadata)?;
+            lookups_left = lookups_left.checked_sub(subscription.topics.len())?;
             for topic in &subscription.topics {
                 if !topics.contains(&**topic) && topics.insert(topic.to_string()) && topics.len() > CONSUMED_TOPICS_MAX
                 {

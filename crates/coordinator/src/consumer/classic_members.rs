@@ -60,6 +60,9 @@ impl ConsumerGroup {
         let Some((info, owned)) = read_join(request, known, client, cluster) else {
             return fail(ErrorCode::InconsistentGroupProtocol);
         };
+        if self.check_topics(replaces.as_ref().unwrap_or(&member_id), &info).is_err() {
+            return fail(ErrorCode::GroupMaxSizeReached);
+        }
         let update = MemberUpdate { id: member_id, replaces, info, owned: Some(owned) };
         let mut changes = Changes::new(&self.id);
         self.admit(&update, cluster, &mut changes, cx, now);

@@ -16,6 +16,7 @@ use super::heartbeat::{Refusal, refuse};
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::context::Context;
+use crate::kind::FENCED_MAX;
 
 impl ConsumerGroup {
     /// Handles a heartbeat with epoch -1, or with epoch -2 from a static member that leaves temporarily.
@@ -120,7 +121,7 @@ impl ConsumerGroup {
     pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> Option<ClassicGroup> {
         self.wake_ms = i64::MAX;
         let (mut fenced, mut reasons) = (BTreeSet::new(), Vec::new());
-        for (id, member) in self.members.iter_mut().filter(|(_, member)| member.is_overdue(now)) {
+        for (id, member) in self.members.iter_mut().filter(|(_, member)| member.is_overdue(now)).take(FENCED_MAX) {
             let is_past = |until_ms: Option<i64>| until_ms.is_some_and(|until_ms| until_ms <= now.mono_ms);
             let reason = if member.session_end_ms <= now.mono_ms {
                 "sent no heartbeat within its session timeout"

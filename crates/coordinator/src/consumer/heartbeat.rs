@@ -23,7 +23,7 @@ use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::Context;
 use crate::events::{ClientInfo, RebalanceEvent};
-use crate::kind::GroupKind;
+use crate::kind::{GroupKind, check_subscriptions};
 
 /// The error code and message for a refused request.
 pub(crate) struct Refusal(pub ErrorCode, pub String);
@@ -287,7 +287,17 @@ impl ConsumerGroup {
             .unwrap_or(MemberInfo { rebalance_timeout_ms: -1, ..MemberInfo::default() });
         let info = updated(info, request, client);
         self.check_regex(&info.regex)?;
+        self.check_topics(replaces.as_ref().unwrap_or(&id), &info)?;
         Ok(MemberUpdate { id, replaces, info, owned })
+    }
+
+    /// Checks the subscription with which a member replaces its own.
+    pub(super) fn check_topics(&self, id: &str, info: &MemberInfo) -> Result<(), Refusal> {
+        if self.members.get(id).is_some_and(|member| member.info.topics == info.topics) {
+            return Ok(());
+        }
+        let others = self.members.iter().filter(|(other, _)| *other != id).map(|(_, member)| &member.info.topics);
+        check_subscriptions(others.chain([&info.topics]))
     }
 
     /// A regular expression that no member uses yet must compile.

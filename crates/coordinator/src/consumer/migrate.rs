@@ -26,6 +26,13 @@ use crate::kind::GroupKind;
 // DIFFERS: a classic group whose members list more than 500,000 topics and partitions is not upgraded, and an upgrade drops assigned
 // partitions that do not exist or already have an owner. Kafka converts whatever the members have sent.
 const UPGRADE_ELEMENTS_MAX: usize = 500_000;
+/// This many bytes of the members' records count as one element.
+const ELEMENT_BYTES: usize = 16;
+
+/// A member of a consumer group has three records, and one conversion writes or deletes those of all members.
+fn key_bytes(group: &str, member: &str) -> usize {
+    3 * (32 + group.len() + member.len())
+}
 
 impl ConsumerGroup {
     /// Builds the consumer group that corresponds to a classic group with members.
@@ -56,7 +63,8 @@ impl ConsumerGroup {
         let protocol = classic.protocol.clone().unwrap_or_default();
         let mut budget = UPGRADE_ELEMENTS_MAX;
         for (id, member) in &classic.members {
-            let (info, mut assigned) = match read_member(member, &protocol, cluster, &mut budget) {
+            let keys = spend(&mut budget, key_bytes(group_id, id) / ELEMENT_BYTES);
+            let (info, mut assigned) = match keys.and_then(|()| read_member(member, &protocol, cluster, &mut budget)) {
                 Ok(read) => read,
                 Err(why) => return cannot(why),
             };
@@ -107,7 +115,11 @@ impl ConsumerGroup {
         }
         let count = self.members.len() - leaving.len();
         let of_member = |(id, member): (&String, &ConsumerMember)| {
-            member.info.classic.as_ref().map_or(0, |info| to_classic(member, info).record_bytes(id))
+            member
+                .info
+                .classic
+                .as_ref()
+                .map_or(0, |info| to_classic(member, info).record_bytes(id) + key_bytes(&self.id, id))
         };
         let is_too_large =
             count > config.size_max || self.members.iter().map(of_member).sum::<usize>() > MEMBERS_BYTES_MAX;

@@ -9,18 +9,35 @@ use crate::machine::Ticket;
 /// Invariant: `by_producer` indexes exactly the entries of `by_group`, and no inner collection is empty.
 #[derive(Default)]
 pub(super) struct PendingOffsets {
-    /// Each group's offsets by partition and producer id.
-    by_group: BTreeMap<String, BTreeMap<(TopicPartition, i64), CommittedOffset>>,
+    /// Each group's offsets by partition and producer id, in the order of their writes. The last one counts, but the log may still
+    /// refuse it.
+    by_group: BTreeMap<String, BTreeMap<(TopicPartition, i64), Vec<CommittedOffset>>>,
     by_producer: BTreeMap<i64, BTreeMap<String, BTreeSet<TopicPartition>>>,
 }
 
 impl PendingOffsets {
-    pub fn put(&mut self, producer_id: i64, group: &str, key: TopicPartition, offset: CommittedOffset) {
+    pub fn put(
+        &mut self,
+        producer_id: i64,
+        group: &str,
+        key: TopicPartition,
+        offset: CommittedOffset,
+        is_committed: impl Fn(Ticket) -> bool,
+    ) {
         self.by_producer.entry(producer_id).or_default().entry(group.to_owned()).or_default().insert(key.clone());
-        self.by_group.entry(group.to_owned()).or_default().insert((key, producer_id), offset);
+        let versions = self
+            .by_group
+            .entry(group.to_owned())
+            .or_default()
+            .entry((key, producer_id))
+            .or_insert_with(|| Vec::with_capacity(1));
+        versions.pop_if(|last| last.written == offset.written);
+        versions.push(offset);
+        versions.drain(..versions.partition_point(|version| is_committed(version.written)).saturating_sub(1));
+        versions.shrink_to(2 * versions.len());
     }
 
-    /// Removes an offset if `is_wanted` accepts the ticket of its write.
+    /// Removes the offsets whose tickets `is_wanted` accepts, and returns the last.
     fn remove_if(
         &mut self,
         group: &str,
@@ -28,8 +45,12 @@ impl PendingOffsets {
         is_wanted: impl Fn(Ticket) -> bool,
     ) -> Option<CommittedOffset> {
         let offsets = self.by_group.get_mut(group)?;
-        offsets.get(entry).filter(|offset| is_wanted(offset.written))?;
-        let removed = offsets.remove(entry);
+        let versions = offsets.get_mut(entry)?;
+        let removed = versions.extract_if(.., |offset| is_wanted(offset.written)).last();
+        if !versions.is_empty() {
+            return removed;
+        }
+        offsets.remove(entry);
         if offsets.is_empty() {
             self.by_group.remove(group);
         }
@@ -81,16 +102,16 @@ impl PendingOffsets {
 
     pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
         let offsets = self.by_group.get(group).into_iter().flatten();
-        offsets.map(|(((topic, partition), _), offset)| (topic.as_str(), *partition, offset))
+        offsets.flat_map(|(((topic, partition), _), all)| all.iter().map(|offset| (topic.as_str(), *partition, offset)))
     }
 
     /// Each offset counts as if its producer had no other, because the index then takes the most.
     pub fn bytes_of(&self, group: &str) -> usize {
         let Some(offsets) = self.by_group.get(group) else { return 0 };
-        let of_entry = |(((topic, _), _), offset): (&(TopicPartition, i64), &CommittedOffset)| {
+        let of_entry = |(topic, _, offset): (&str, i32, &CommittedOffset)| {
             1_000 + group.len() + 2 * topic.len() + offset.metadata.len()
         };
-        of_map(offsets) + offsets.iter().map(of_entry).sum::<usize>()
+        of_map(offsets) + self.of_group(group).map(of_entry).sum::<usize>()
     }
 
     pub fn has_group(&self, group: &str) -> bool {

@@ -196,3 +196,18 @@ fn a_response_does_not_wait_for_uncommitted_offsets() {
     shard.delete("other", &crate::tests::TestCluster::default(), Token(9));
     assert!(shard.take_outputs().contains(&Output::Respond(Token(9), Response::Deleted(ErrorCode::GroupIdNotFound))));
 }
+
+#[test]
+fn refused_commits_leave_the_offset_that_their_transaction_already_had() {
+    let mut shard = shard();
+    in_transaction(&mut shard, 1, 5);
+    settle(&mut shard);
+    [6, 7].into_iter().for_each(|offset| in_transaction(&mut shard, 1, offset));
+    for output in shard.take_outputs() {
+        if let Output::WriteInTransaction(ticket, ..) = output {
+            assert!(shard.withdraw(ticket, NOW));
+        }
+    }
+    end(&mut shard, 1, true);
+    assert_eq!(offset(&shard), Some(5));
+}

@@ -61,7 +61,7 @@ impl OffsetStore {
                     records.push(offset_record(&group, &topic.name, p.partition_index, Some(&value)));
                     let key = (topic.name.clone().into_owned(), p.partition_index);
                     self.changed.note(&group, offset.record_bytes());
-                    self.pending.put(producer.id, &group, key, offset);
+                    self.pending.put(producer.id, &group, key, offset, |ticket| cx.has_ended(ticket));
                 }
                 partitions.push(TxnOffsetCommitResponsePartition {
                     partition_index: p.partition_index,
@@ -97,7 +97,7 @@ impl OffsetStore {
 
     /// Adds a transactional offset that was replayed from the log.
     pub fn put_pending(&mut self, producer_id: i64, group: &str, partition: TopicPartition, offset: CommittedOffset) {
-        self.pending.put(producer_id, group, partition, offset);
+        self.pending.put(producer_id, group, partition, offset, |_| true);
     }
 
     /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has
@@ -138,7 +138,10 @@ fn validate_commit(
         epoch: request.generation_id,
         version: None,
     };
-    if committer.is_anonymous() && !request.group_id.is_empty() {
+    if committer.is_anonymous()
+        && !request.group_id.is_empty()
+        && group.is_none_or(|group| group.type_name() != crate::SHARE)
+    {
         return Ok(());
     }
     let mut partitions = request.topics.iter().flat_map(|topic| {

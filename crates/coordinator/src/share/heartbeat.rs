@@ -19,7 +19,7 @@ use crate::cluster::{ClusterView, metadata_hash};
 use crate::consumer::{NO_PARTITIONS, Partitions, Refusal, refuse};
 use crate::context::Context;
 use crate::events::{ClientInfo, RebalanceEvent};
-use crate::kind::GroupKind;
+use crate::kind::{GroupKind, check_subscriptions};
 
 /// The result of a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -70,7 +70,7 @@ impl ShareGroup {
             return Ok(ShareHeartbeat { response, ..ShareHeartbeat::default() });
         }
         let settings = cluster.share_settings(&self.id);
-        let cause = self.update_member(request, client);
+        let cause = self.update_member(request, client)?;
         let is_checked = self.checked_topics_version == Some(cx.topics_version);
         if !is_checked {
             self.maybe_bump_epoch(id, cause, cluster, cx);
@@ -118,11 +118,15 @@ impl ShareGroup {
     }
 
     /// Stores what the member reports; omitted fields keep their values. Returns a cause if the subscription changed.
-    fn update_member(&mut self, request: &ShareGroupHeartbeatRequest<'_>, client: ClientInfo) -> Option<&'static str> {
+    fn update_member(
+        &mut self,
+        request: &ShareGroupHeartbeatRequest<'_>,
+        client: ClientInfo,
+    ) -> Result<Option<&'static str>, Refusal> {
         let known = self.members.get(request.member_id.as_ref()).map(|member| &member.info);
         let has_no_fields = request.rack_id.is_none() && request.subscribed_topic_names.is_none();
         if has_no_fields && known.is_some_and(|known| known.client == client) {
-            return None;
+            return Ok(None);
         }
         let mut info = MemberInfo { client, ..known.cloned().unwrap_or_default() };
         if let Some(rack) = &request.rack_id {
@@ -131,8 +135,12 @@ impl ShareGroup {
         if let Some(names) = &request.subscribed_topic_names {
             info.topics = names.iter().map(|name| name.to_string()).collect();
         }
+        if known.is_none_or(|known| known.topics != info.topics) {
+            let others = self.members.iter().filter(|(id, _)| **id != request.member_id);
+            check_subscriptions(others.map(|(_, member)| &member.info.topics).chain([&info.topics]))?;
+        }
         let cause = match known {
-            Some(known) if *known == info => return None,
+            Some(known) if *known == info => return Ok(None),
             Some(known) => (known.topics != info.topics).then_some("changed its subscription"),
             None => {
                 tracing::info!(group = self.id, member = %request.member_id, "member joins");
@@ -140,7 +148,7 @@ impl ShareGroup {
             }
         };
         self.change(Change::MemberInfo(request.member_id.to_string(), Some(info)));
-        cause
+        Ok(cause)
     }
 
     fn maybe_bump_epoch(&mut self, id: &str, cause: Option<&'static str>, cluster: &dyn ClusterView, cx: &mut Context) {

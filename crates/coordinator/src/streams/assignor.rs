@@ -11,7 +11,7 @@ use super::tasks::{Role, TaskId, TaskOffsets, Tasks};
 
 pub(super) const NAME: &str = "sticky";
 /// If the members report state for more tasks than this in sum, each counts with an equal part. The other tasks may restore their state.
-const TASK_OFFSETS_MAX: usize = 200_000;
+const TASK_OFFSETS_MAX: usize = 100_000;
 
 pub(super) struct MemberSpec<'a> {
     pub process: &'a str,

@@ -12,10 +12,8 @@ use super::tasks::Tasks;
 use crate::consumer::Refusal;
 use crate::context::Context;
 use crate::events::{ClientInfo, ShardEvent};
+use crate::kind::FENCED_MAX;
 use crate::records::Record;
-
-/// One run of the timer removes at most this many members. It is due again at once for the others.
-const FENCED_MAX: usize = 1_000;
 
 impl StreamsGroup {
     /// Handles a heartbeat with epoch -1, or with epoch -2 from a static member that leaves temporarily.

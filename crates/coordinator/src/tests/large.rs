@@ -6,6 +6,7 @@ use protocol::messages::OffsetCommitRequest;
 use protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
 use protocol::wire::Uuid;
 
+use super::consumer::Client;
 use super::{Harness, harness};
 use crate::share::{Subscriber, assign};
 use crate::{OffsetTopic, Partitions, Token};
@@ -53,4 +54,14 @@ fn a_large_share_group_with_different_subscriptions_leaves_no_member_and_no_part
             assigned.iter().flatten().flat_map(|(topic, own)| own.iter().map(move |partition| (topic, partition)));
         assert_eq!(BTreeSet::from_iter(held).len(), 2 * count);
     }
+}
+
+#[test]
+fn only_different_subscriptions_count_towards_the_limit_of_a_group() {
+    let mut h = harness();
+    let codes = [("a", 0), ("b", 0), ("c", 1)].map(|(id, first)| {
+        let topics = (first..100_001).map(|number: i32| number.to_string()).collect();
+        h.send(&Client { topics, ..Client::new(id, &[]) }.request()).error_code
+    });
+    assert_eq!(codes, [0, 0, protocol::error::ErrorCode::GroupMaxSizeReached as i16]);
 }

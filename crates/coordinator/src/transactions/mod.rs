@@ -410,11 +410,13 @@ impl Shard for TransactionShard {
             );
         }
         self.entries.entry(id.clone()).and_modify(|entry| entry.is_changing = false);
-        self.release_held(&id, now);
         // A new id has no record yet.
         if self.entries.get(&id).is_some_and(|entry| entry.current.epoch < 0) {
-            self.entries.remove(&id);
+            for addition in self.entries.remove(&id).into_iter().flat_map(|entry| entry.held) {
+                self.respond(addition.token, TransactionResponse::Added(code));
+            }
         }
+        self.release_held(&id, now);
         true
     }
 
