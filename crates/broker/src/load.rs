@@ -20,6 +20,10 @@ const TRAFFIC_SAMPLES: usize = 2;
 const LAG_SAMPLES: usize = 30;
 /// At most this many pairs of a group and a topic have a history.
 const LAG_SERIES_MAX: usize = 10_000;
+/// A report repeats both names in each series. What they have beyond this length may add up to [`LONG_NAMES_BYTES_MAX`].
+const SHORT_NAMES_BYTES: usize = 128;
+const LONG_NAMES_BYTES_MAX: usize = 256 << 10;
+
 #[derive(Default)]
 pub(crate) struct LoadHistory {
     http: Option<SocketAddr>,
@@ -56,6 +60,12 @@ impl LoadHistory {
         self.disks.add(dirs, now_ms);
         let mut before = std::mem::take(&mut self.lags);
         let topics = groups.iter().flat_map(|group| group.topics.iter().map(move |topic| (&group.group, topic)));
+        let mut long_bytes = 0;
+        let topics = topics.filter(|(group, topic)| {
+            let excess = (group.len() + topic.topic.len()).saturating_sub(SHORT_NAMES_BYTES);
+            long_bytes += excess;
+            excess == 0 || long_bytes <= LONG_NAMES_BYTES_MAX
+        });
         for (group, topic) in topics.take(LAG_SERIES_MAX) {
             let key = (group.clone(), topic.topic.clone());
             let mut samples = before.remove(&key).unwrap_or_default();

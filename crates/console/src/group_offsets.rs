@@ -70,7 +70,27 @@ pub fn coordinated_groups(client: &mut Client, node: i32, part: &str) -> Option<
             group.topics.extend(topics.into_iter().flatten());
         });
     }
+    limit_topics(&mut groups);
     Some(groups)
+}
+
+/// Members can subscribe to any number of topics that do not exist, and the page asks for each. The groups with the most give way.
+fn limit_topics(groups: &mut [Group]) {
+    const NAME_BYTES_MAX: usize = 1 << 20;
+    let (mut names, mut bytes) = (BTreeSet::new(), 0);
+    let mut by_size = Vec::from_iter(groups);
+    by_size.sort_by_key(|group| group.topics.len());
+    for group in by_size {
+        let new = || group.topics.iter().filter(|name| !names.contains(*name));
+        let more: usize = new().map(|name| 32 + name.len()).sum();
+        if bytes + more <= NAME_BYTES_MAX {
+            bytes += more;
+            names.extend(Vec::from_iter(new().cloned()));
+        } else {
+            group.topics = group.positions.keys().map(|(topic, _)| topic.clone()).collect();
+            group.lacks_topics = true;
+        }
+    }
 }
 
 pub fn load_offsets(client: &mut Client, node: i32, groups: &mut [Group]) {

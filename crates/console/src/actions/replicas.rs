@@ -12,6 +12,9 @@ use super::body::{Body, ids};
 use super::{Action, ActionError, Result, check_results, counted};
 use crate::load::Survey;
 
+/// Every partition gets a copy of the list.
+const REPLICAS_MAX: usize = 100;
+
 /// `partitions` gives the replicas of single partitions, and `null` cancels a reassignment. `brokers` applies to all
 /// partitions, whose leaders rotate through the list.
 pub fn reassign(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
@@ -20,6 +23,9 @@ pub fn reassign(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<St
     let target = |value: &Value| if value.is_null() { Some(None) } else { ids(value).map(Some) };
     let targets = match (body.by_partition("partitions", "lists of different brokers", target)?, body.ids("brokers")?) {
         (Some(targets), _) => action.partitions(topic, Some(targets.keys().copied().collect())).map(|_| targets)?,
+        (None, Some(brokers)) if brokers.len() > REPLICAS_MAX => {
+            return Err("brokers may list at most 100 brokers".into());
+        }
         (None, Some(brokers)) => {
             let rotated = |partition: i32| {
                 let mut replicas = brokers.clone();

@@ -67,7 +67,7 @@ fn groups(page: &mut Page, groups: &[GroupStatus]) {
     type Read = fn((i32, i64, Option<i64>)) -> Option<i64>;
     let offset: Read = |(_, offset, _)| Some(offset);
     // After an unclean election, a committed offset can be beyond the end of the log.
-    let lag: Read = |(_, offset, end)| Some((end? - offset).max(0));
+    let lag: Read = |(_, offset, end)| Some(end?.saturating_sub(offset).max(0));
     let sums = [
         ("kafka_consumergroup_current_offset_sum", "Sum of a group's offsets in a topic.", offset),
         ("kafka_consumergroup_lag_sum", "Records of a topic that a group has yet to read.", lag),
@@ -76,7 +76,9 @@ fn groups(page: &mut Page, groups: &[GroupStatus]) {
         page.family(name, "gauge", help);
         for (group, topic) in topics() {
             // The sum is omitted if one of its parts is unknown.
-            if let Some(sum) = topic.partitions.iter().copied().map(read).sum::<Option<i64>>() {
+            if let Some(sum) =
+                topic.partitions.iter().copied().map(|part| read(part).map(i128::from)).sum::<Option<i128>>()
+            {
                 page.value(name, &of(group, topic), sum);
             }
         }

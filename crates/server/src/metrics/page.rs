@@ -8,11 +8,16 @@ use super::beans::{BEANS, Labels, Rows, Value};
 use super::measures::QUANTILES;
 use super::naming::{Attributes, Family, Naming};
 
+/// Clients choose the names in labels. The series whose labels are longer than this share [`LONG_SERIES_BYTES_MAX`].
+const LONG_LABELS_BYTES: usize = 256;
+const LONG_SERIES_BYTES_MAX: usize = 16 << 20;
+
 #[derive(Default)]
 pub struct Page {
     pub text: String,
     /// A family may appear only once on a page, but two rule sets can produce the same name.
     families: HashSet<String>,
+    long_series_bytes: usize,
 }
 
 impl Page {
@@ -26,6 +31,15 @@ impl Page {
     }
 
     pub fn value(&mut self, name: &str, labels: &str, value: impl std::fmt::Display) {
+        if labels.len() > LONG_LABELS_BYTES {
+            if self.long_series_bytes > LONG_SERIES_BYTES_MAX {
+                return;
+            }
+            self.long_series_bytes += labels.len();
+            if self.long_series_bytes > LONG_SERIES_BYTES_MAX {
+                return self.text.push_str("# Further series with long labels are left out.\n");
+            }
+        }
         let _ = match labels {
             "" => writeln!(self.text, "{name} {value}"),
             _ => writeln!(self.text, "{name}{{{labels}}} {value}"),

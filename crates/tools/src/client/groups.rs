@@ -1,6 +1,6 @@
 //! The admin calls that go to a group coordinator (the consumer group parts of Kafka's `KafkaAdminClient`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use chronicle::load;
@@ -585,7 +585,9 @@ pub fn subscribed_topics(bytes: &[u8]) -> Vec<String> {
     let decoded = versioned(bytes)
         .and_then(|(version, body)| decode_all::<ConsumerProtocolSubscription<'_>>(body, version.min(newest)).ok());
     let topics = decoded.into_iter().flat_map(|subscription| subscription.topics);
-    topics.filter(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX).map(|topic| topic.into_owned()).collect()
+    let mut seen = BTreeSet::new();
+    let distinct = topics.filter(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX && seen.insert(topic.clone()));
+    distinct.map(|topic| topic.into_owned()).collect()
 }
 
 /// Decodes a member's assignment: a two-byte version, then the message. Undecodable bytes yield no partitions, since a
@@ -608,7 +610,10 @@ pub fn decode_assignment(bytes: &[u8]) -> Vec<TopicPartition> {
         .collect()
 }
 
+/// Both messages begin with their list of topics. An entry of two bytes decodes to dozens, so an absurd count makes them undecodable.
 fn versioned(bytes: &[u8]) -> Option<(i16, &[u8])> {
     let version = i16::from_be_bytes(*bytes.first_chunk::<2>()?);
-    (version >= 0).then_some((version, &bytes[2..]))
+    const TOPICS_MAX: i32 = 100_000;
+    let topics = i32::from_be_bytes(*bytes[2..].first_chunk()?);
+    (version >= 0 && topics <= TOPICS_MAX).then_some((version, &bytes[2..]))
 }

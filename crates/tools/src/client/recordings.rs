@@ -137,12 +137,17 @@ impl Client {
         let mut out = Vec::new();
         for ids in ids.chunks(AT_ONCE) {
             std::thread::scope(|scope| {
-                let threads: Vec<_> = ids.iter().map(|id| (*id, scope.spawn(|| ask(*id)))).collect();
-                out.extend(
-                    threads
-                        .into_iter()
-                        .map(|(id, thread)| (id, thread.join().unwrap_or(Ok(Err(MissingRecording::Away))))),
-                );
+                let threads: Vec<_> =
+                    ids.iter().map(|id| (*id, std::thread::Builder::new().spawn_scoped(scope, || ask(*id)))).collect();
+                out.extend(threads.into_iter().map(|(id, thread)| {
+                    (
+                        id,
+                        thread.map_or_else(
+                            |_| ask(id),
+                            |thread| thread.join().unwrap_or(Ok(Err(MissingRecording::Away))),
+                        ),
+                    )
+                }));
             });
         }
         out
