@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protocol::Offset;
-use protocol::records::{Batch, BatchHeader, Scratch};
+use protocol::records::{Batch, BatchHeader};
 use storage::{AbortedTxn, EpochEntry, TimestampOffset};
 
 use crate::cache::{Cache, CacheKey, Part};
@@ -131,7 +131,7 @@ impl<'a> SegmentReader<'a> {
         let mut blocks = CachedBlocks { reader: self, current: None, is_salvage: false, exact_bytes: None };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek_time(&mut scanner, timestamp, from)?;
-        let (mut bytes, mut scratch) = (Vec::new(), Scratch::default());
+        let mut bytes = Vec::new();
         while let Some(header) = next {
             let is_candidate = header.max_timestamp >= timestamp;
             bytes.clear();
@@ -139,11 +139,13 @@ impl<'a> SegmentReader<'a> {
             // A batch that compaction has emptied keeps its timestamp. As in a local search, records that do not decode
             // despite a valid checksum are passed over.
             if is_candidate
-                && let Ok(records) = (Batch { header, bytes: &bytes }).records(&mut scratch)
-                && let Some(found) = records.flatten().find(|r| r.timestamp >= timestamp && r.offset >= from)
+                && let Some((timestamp, offset)) =
+                    storage::find_record_in(&Batch { header, bytes: &bytes }, |(time, offset)| {
+                        time >= timestamp && offset >= from
+                    })
             {
                 let leader_epoch = Some(header.partition_leader_epoch).filter(|epoch| epoch.is_known());
-                return Ok(Some(TimestampOffset { timestamp: found.timestamp, offset: found.offset, leader_epoch }));
+                return Ok(Some(TimestampOffset { timestamp, offset, leader_epoch }));
             }
             next = scanner.peek()?;
         }

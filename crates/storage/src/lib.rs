@@ -75,7 +75,7 @@ pub use new_logs::{NewLog, NewLogs};
 pub use payload::{OwnedPayload, Payload};
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
-pub use search_buffers::free_search_buffers;
+pub use search_buffers::{find_record_in, free_search_buffers};
 pub use segment::CachedBatch;
 pub use stray_logs::{StrayKind, StrayLog};
 pub use tiered::{LocalSegment, RemoteState};

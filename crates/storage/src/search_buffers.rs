@@ -40,21 +40,34 @@ pub(crate) fn find_record(
         stored.resize(header.size(), 0);
         file.read_at(stored, at).map(|len| stored.truncate(len))
     };
-    let find = |stored: &[u8], bytes_max: usize, scratch: &mut Scratch| -> Result<_, RecordError> {
-        let records = Batch::parse(stored)?.records_up_to(bytes_max, scratch)?;
-        Ok(records.flatten().map(|record| (record.timestamp, record.offset)).find(|record| is_match(*record)))
-    };
     if header.size() > WHOLE_BATCH_BYTES_MAX {
         return with_buffers(&LARGE, |Buffers { stored, scratch }| {
-            read(stored).map(|()| find(stored, DECOMPRESSED_BYTES_MAX, scratch).ok().flatten())
+            read(stored).map(|()| find(stored, &is_match, DECOMPRESSED_BYTES_MAX, scratch).ok().flatten())
         });
     }
     let mut stored = Vec::new();
     read(&mut stored)?;
-    let find_in = |shared, bytes_max| with_buffers(shared, |buffers| find(&stored, bytes_max, &mut buffers.scratch));
-    let found = match header.compression() {
-        Ok(Compression::None) => find(&stored, DECOMPRESSED_BYTES_MAX, &mut Scratch::default()),
+    Ok(find_record_in(&Batch { header: *header, bytes: &stored }, is_match))
+}
+
+/// Like [`find_record`], for a batch that is in memory.
+pub fn find_record_in(batch: &Batch<'_>, is_match: impl Fn((i64, Offset)) -> bool) -> Option<(i64, Offset)> {
+    let find_in = |shared, bytes_max| {
+        with_buffers(shared, |buffers| find(batch.bytes, &is_match, bytes_max, &mut buffers.scratch))
+    };
+    let found = match batch.header.compression() {
+        Ok(Compression::None) => find(batch.bytes, &is_match, DECOMPRESSED_BYTES_MAX, &mut Scratch::default()),
         _ => find_in(&ORDINARY, ORDINARY_BATCH_BYTES).or_else(|_| find_in(&LARGE, DECOMPRESSED_BYTES_MAX)),
     };
-    Ok(found.ok().flatten())
+    found.ok().flatten()
+}
+
+fn find(
+    stored: &[u8],
+    is_match: &impl Fn((i64, Offset)) -> bool,
+    bytes_max: usize,
+    scratch: &mut Scratch,
+) -> Result<Option<(i64, Offset)>, RecordError> {
+    let records = Batch::parse(stored)?.records_up_to(bytes_max, scratch)?;
+    Ok(records.flatten().map(|record| (record.timestamp, record.offset)).find(|record| is_match(*record)))
 }

@@ -11,6 +11,7 @@ use tiering::{Job, JobResult, ReadError};
 
 use super::{Failure, JobOf, Outcome, Partitions};
 use crate::client_queues::ClientQueues;
+use crate::limits::ClientKey;
 use crate::rate::{Rate, Window};
 use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;
@@ -53,6 +54,8 @@ pub(super) struct Reads {
     unloaded: Vec<Read>,
     /// By job. A job that reads ahead or has missed its deadline has no read.
     running: BTreeMap<u64, Option<Read>>,
+    /// The client of each job that began with a read.
+    clients: BTreeMap<u64, ClientKey>,
     /// Failed reads wait until their deadline, so that their clients do not retry at once.
     failed: Vec<Read>,
     next_job: u64,
@@ -73,6 +76,7 @@ impl Reads {
             waiting_fetches: 0,
             unloaded: Vec::new(),
             running: BTreeMap::new(),
+            clients: BTreeMap::new(),
             failed: Vec::new(),
             next_job: 0,
             expiry_ms: i64::MAX,
@@ -118,6 +122,13 @@ impl Reads {
         self.running.len() < config.remote_log_reader_threads as usize
     }
 
+    /// A client leaves a fifth of the readers to the others, because one read can take seconds.
+    fn next_client(&self, config: &NodeConfig) -> Option<ClientKey> {
+        let jobs_max = (config.remote_log_reader_threads as usize * 4 / 5).max(1);
+        let has_room = |client: &ClientKey| self.clients.values().filter(|other| *other == client).count() < jobs_max;
+        self.waiting.iter().map(|(client, _)| client).find(has_room)
+    }
+
     /// Begins the reads that have a reader, and answers those whose time is up.
     pub fn poll(
         &mut self,
@@ -129,7 +140,7 @@ impl Reads {
         let now_ms = world.now.mono_ms;
         self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
         while self.has_free_reader(world.config) && self.throttled_until_ms.is_none() {
-            let Some(client) = self.waiting.first() else { break };
+            let Some(client) = self.next_client(world.config) else { break };
             let limit = world.config.remote_log_manager_fetch_max_bytes_per_second as f64;
             let reserved = self.running.values().flatten().map(Read::reserved_bytes).sum();
             let wait_ms = self.quota.wait_with_ms(reserved, limit, now_ms);
@@ -183,6 +194,7 @@ impl Reads {
 
     fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, outcomes: &mut Vec<Outcome>) {
         self.next_job += 1;
+        self.clients.extend(read.as_ref().map(|read| (self.next_job, read.request.client)));
         self.running.insert(self.next_job, read);
         outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
     }
@@ -220,6 +232,7 @@ impl Reads {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
+        self.clients.remove(&job);
         let read = self.running.remove(&job).flatten();
         self.throttled_until_ms = None;
         let records = match result {

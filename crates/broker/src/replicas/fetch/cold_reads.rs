@@ -8,6 +8,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use storage::{ColdRead, ReadAnswer};
 
+use super::fetch_plan::REMOTE_BYTES_MAX;
 use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, RemoteQuery, Turn};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
@@ -100,6 +101,8 @@ struct Operation {
     then: Continuation,
     owner: Option<ReadOwner>,
     parts_left: usize,
+    /// A read returns a whole batch, however few bytes it has asked for.
+    remote_bytes: u64,
     results: ReadResults,
 }
 
@@ -254,15 +257,20 @@ impl ColdReads {
         self.remote_pending_ms.unwrap_or(world.now.mono_ms) + world.config.remote_fetch_max_wait_ms
     }
 
-    /// Whether the read's owner has not canceled it.
+    /// Whether the read's owner has not canceled it, and still has room for its records.
     pub fn awaits(&self, read: &RemoteRead) -> bool {
-        let owner = self.operations.get(&read.operation).and_then(|operation| operation.owner);
-        owner.is_none_or(|owner| self.by_owner.contains(&(owner, read.operation)))
+        let Some(operation) = self.operations.get(&read.operation) else { return true };
+        operation.remote_bytes < REMOTE_BYTES_MAX.into()
+            && operation.owner.is_none_or(|owner| self.by_owner.contains(&(owner, read.operation)))
     }
 
     pub fn add_remote_result(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>) -> Option<Completion> {
         if matches!(result, Ok(ReadAnswer::Records(_) | ReadAnswer::Offset(_))) {
             self.remote_pending_ms = None;
+        }
+        if let (Ok(ReadAnswer::Records(records)), Some(operation)) = (&result, self.operations.get_mut(&read.operation))
+        {
+            operation.remote_bytes += u64::from(records.plan.len);
         }
         self.end_part_of(read.operation, [(read.key, result)].into())
     }
@@ -282,7 +290,8 @@ impl ColdReads {
         let id = self.next;
         self.next += 1;
         self.by_owner.extend(owner.map(|owner| (owner, id)));
-        self.operations.insert(id, Operation { then, owner, parts_left: parts.len(), results: BTreeMap::new() });
+        self.operations
+            .insert(id, Operation { then, owner, parts_left: parts.len(), results: BTreeMap::new(), remote_bytes: 0 });
         (id, parts)
     }
 

@@ -20,7 +20,7 @@ use crate::replicas::{Agenda, FetchWait, Notice, Outcome, Purgatory, Replica, Re
 /// After this many repeated reads, a fetch waits for its deadline or for the next change.
 const REREADS_MAX: u8 = 3;
 /// Records from remote storage wait in memory for their response, so one fetch reads at most this much of them.
-const REMOTE_BYTES_MAX: u32 = 16 << 20;
+pub(super) const REMOTE_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::replicas) enum Action {
