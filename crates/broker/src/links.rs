@@ -49,6 +49,8 @@ pub enum Purpose {
     Replication(u8),
     /// Requests between transaction coordinators and partition leaders, in both directions.
     Transactions,
+    /// Checks of a producer's transaction, which must not queue behind another transaction's markers.
+    Verification,
     /// Probes of a partition leader, which must not queue behind a fetch.
     Handover,
     /// Fetches of the batches that replace a damaged range.

@@ -11,6 +11,7 @@ use crate::world::World;
 
 /// The latest callers of at least this many ids are remembered until their requests have taken effect.
 const CALLERS_MAX: usize = 10_000;
+const SMALL_TRANSACTION_BYTES: usize = 64 << 10;
 
 /// A change of a shard's memory.
 pub(crate) enum Resize {
@@ -53,6 +54,27 @@ impl CoordinatorMemory {
         if self.callers[0].len() >= CALLERS_MAX {
             self.callers[1] = std::mem::take(&mut self.callers[0]);
         }
+    }
+
+    /// A client that has used up its share can add nothing, but its groups keep working until the memory is a quarter beyond
+    /// `limit`. That must not lock out the clients that hold little, so they may add until it is half beyond. A failover can bring
+    /// another broker's full share, so loaded state counts for them only towards three times the limit.
+    fn allows(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {
+        let ledger = &self.ledger;
+        let (total, is_small) = (ledger.total(), ledger.held_by(client) <= limit / 16);
+        match growth {
+            Growth::Adds if is_small => {
+                total <= limit + limit / 2 + ledger.held_by(ClientKey::default()).min(limit + limit / 2)
+            }
+            Growth::Adds => ledger.allows(client, 0, limit),
+            Growth::Replaces => is_small || total <= limit + limit / 4,
+        }
+    }
+
+    /// A loaded transactional id has no owner, and is judged by its own `bytes`.
+    fn may_extend(&self, owner: ClientKey, bytes: usize, limit: usize) -> bool {
+        let is_small = owner == ClientKey::default() && bytes <= SMALL_TRANSACTION_BYTES;
+        (is_small && self.ledger.total() <= 2 * limit + limit / 2) || self.allows(owner, Growth::Replaces, limit)
     }
 
     fn latest_caller(&self, kind: StateKind, key: u64) -> Option<ClientKey> {
@@ -115,20 +137,26 @@ impl Coordinators {
     pub fn may_extend_transaction(&self, id: &str, world: &World<'_>) -> bool {
         let Ok(partition) = self.transaction_partition(id, world) else { return true };
         let owner = self.memory.owners.get(&(StateKind::Transaction, partition, Footprint::key_of(id)));
-        owner.is_none_or(|(client, _)| {
-            self.has_memory_for(*client, Growth::Replaces, MemoryBudget::of(world.config).coordinators())
+        owner.is_none_or(|(client, bytes)| {
+            self.memory.may_extend(*client, *bytes, MemoryBudget::of(world.config).coordinators())
         })
     }
 
-    /// A client that has used up its share can add nothing, but its groups keep working until the memory is a quarter beyond
-    /// `limit`. That must not lock out the clients that hold little, so they may add until it is half beyond.
     pub fn has_memory_for(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {
-        let ledger = &self.memory.ledger;
-        let (total, is_small) = (ledger.total(), ledger.held_by(client) <= limit / 16);
-        match growth {
-            Growth::Adds if is_small => total <= limit + limit / 2,
-            Growth::Adds => ledger.allows(client, 0, limit),
-            Growth::Replaces => is_small || total <= limit + limit / 4,
-        }
+        self.memory.allows(client, growth, limit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heavy_clients_groups_from_another_broker_lock_out_nobody() {
+        let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
+        let (mut memory, limit) = (CoordinatorMemory::default(), 100 << 20);
+        [heavy, ClientKey::default()].into_iter().for_each(|client| memory.ledger.add(client, 80 << 20));
+        assert!(memory.allows(light, Growth::Adds, limit) && !memory.allows(heavy, Growth::Replaces, limit));
+        assert!(memory.may_extend(ClientKey::default(), 1_000, limit) && !memory.may_extend(heavy, 1_000, limit));
     }
 }

@@ -149,11 +149,12 @@ impl Coordinators {
             code => return self.fail_verification(id, code, world),
         }
         let Some(verification) = self.verification.pending.get(&id) else { return };
-        let mut errors = BTreeMap::new();
+        // A partition that the response omits is not verified.
+        let mut errors =
+            BTreeMap::from_iter(verification.partitions.iter().map(|key| (key.clone(), ErrorCode::NetworkException)));
         for topic in response.results_by_transaction.iter().flat_map(|result| &result.topic_results) {
             for p in &topic.results_by_partition {
                 let code = match ErrorCode::from_i16(p.partition_error_code) {
-                    ErrorCode::None => continue,
                     ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
                     ErrorCode::TransactionAbortable if !verification.support.knows_abortable => {
                         ErrorCode::InvalidTxnState
@@ -163,6 +164,7 @@ impl Coordinators {
                 errors.insert((topic.name.clone().into_owned(), p.partition_index), code);
             }
         }
+        errors.retain(|_, code| *code != ErrorCode::None);
         self.finish_verification(id, errors, world);
     }
 

@@ -238,7 +238,7 @@ impl Gateway {
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> Option<SaslAuthenticateResponse<'static>> {
-        let Some(conn) = cx.reply.to.conn().filter(|conn| self.session(*conn).is_some()) else {
+        let Some(conn) = cx.reply.to.conn().filter(|conn| !self.is_authenticated(*conn)) else {
             let (error_code, error_message) = (ErrorCode::IllegalSaslState.into(), Some(ALREADY_AUTHENTICATED.into()));
             return Some(SaslAuthenticateResponse { error_code, error_message, ..Default::default() });
         };

@@ -118,6 +118,7 @@ fn may_pipeline(head: &Head, connection: &Connection) -> bool {
         | ApiKey::WriteShareGroupState
         | ApiKey::DeleteShareGroupState
         | ApiKey::ReadShareGroupStateSummary => true,
+        ApiKey::SaslAuthenticate => false,
         // Only clients send the older versions.
         ApiKey::AddPartitionsToTxn => head.version >= AddPartitionsToTxnRequest::TRANSACTIONS_SINCE,
         // An admin client may connect to a controller directly (KIP-919).

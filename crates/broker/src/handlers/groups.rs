@@ -46,7 +46,7 @@ pub(crate) fn join_group(call: &Call<'_>, frame: &[u8], body_at: usize, coordina
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
     }
     let has_long_instance = request.group_instance_id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX);
-    if request.protocols.len() > PROTOCOLS_MAX || has_long_instance {
+    if request.protocols.len() > PROTOCOLS_MAX || has_long_instance || request.protocol_type.len() > ID_BYTES_MAX {
         return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     }
     // The coordinator makes a member id from a client id or an instance id, and a UUID.

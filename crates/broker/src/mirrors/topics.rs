@@ -192,7 +192,7 @@ impl TopicSync {
                 let old = cx.world.image.topic_configs(&topic.name).and_then(|configs| configs.get(key));
                 if let Some(safer) = old.and_then(|old| safer_value(key, old, new)) {
                     let why = format!(
-                        "its {key} is '{safer}' here, because the source's '{new:.100}' deletes more; it follows once all partitions are being copied"
+                        "its {key} differs here, because the source's value deletes more; it follows once all partitions are being copied"
                     );
                     findings.topic_problems.insert(topic.name.clone(), why);
                     *new = safer;

@@ -156,8 +156,11 @@ impl Node {
     }
 
     pub(super) fn send_to_broker(&mut self, broker: NodeId, op: CoordinatorOp, request: Outgoing, now: Now) {
-        let purpose =
-            if matches!(op, CoordinatorOp::ShareState(_)) { Purpose::ShareState } else { Purpose::Transactions };
+        let purpose = match op {
+            CoordinatorOp::ShareState(_) => Purpose::ShareState,
+            CoordinatorOp::Verify(_) => Purpose::Verification,
+            _ => Purpose::Transactions,
+        };
         self.ask_broker(broker, purpose, request, (Pending::Coordinators(op), self.config.request_timeout_ms), now);
     }
 

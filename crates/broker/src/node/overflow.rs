@@ -19,7 +19,7 @@ pub const OVER_LIMIT: &str = "the node has no room for another client (max.conne
 const PENDING_MAX: usize = 32;
 const PENDING_MS: i64 = 2_000;
 /// A node has at most one link to this listener for each purpose and each fetcher.
-const PER_NODE_MAX: usize = 15 + FETCHERS_PER_LEADER_MAX as usize;
+const PER_NODE_MAX: usize = 16 + FETCHERS_PER_LEADER_MAX as usize;
 
 /// Both maps may still hold connections that have closed.
 #[derive(Default)]

@@ -121,6 +121,8 @@ impl Node {
         let published = self.replicas.is_published().then_some(&self.image);
         let (request, body, world) = (RequestFrame { frame, body_at }, &frame[body_at..], &world!(self, now));
         if self.gateway.is_early(&cx, published) {
+            // A produce request may have to wait again afterwards, and the next one must not overtake it.
+            self.gateway.hold_back(cx.reply.to, true);
             if !self.holds.hold_for_startup(&cx, request) {
                 // Clients that get no answer ask another broker.
                 let reason = "this node is still catching up, and too many requests are waiting";
@@ -247,6 +249,7 @@ impl Node {
     pub(super) fn answer_early(&mut self, now: Now) {
         self.gateway.on_published(&world!(self, now));
         let early = self.holds.release_early(&self.gateway, &world!(self, now));
+        self.resume_pipelines(&early);
         self.handle_held(early, now);
     }
 
@@ -273,10 +276,14 @@ impl Node {
             self.send_to_controller(ControllerRequest::MetadataBarrier, Outgoing::new(query), now);
         }
         let released = self.holds.release(&self.peers, &mut self.replicas, &self.coordinators, &world!(self, now));
+        self.resume_pipelines(&released);
+        self.handle_held(released, now)
+    }
+
+    fn resume_pipelines(&self, released: &[HeldRequest]) {
         for request in released.iter().filter(|request| request.cx.reply.key == ApiKey::Produce) {
             self.gateway.hold_back(request.cx.reply.to, false);
         }
-        self.handle_held(released, now)
     }
 
     fn close_connection(&mut self, conn: ConnId, reason: String) {

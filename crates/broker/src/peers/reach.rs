@@ -178,6 +178,7 @@ fn report_failure(
             );
         }
         Purpose::Transactions
+        | Purpose::Verification
         | Purpose::DeadLetters
         | Purpose::Handover
         | Purpose::Probe

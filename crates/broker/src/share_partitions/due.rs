@@ -9,7 +9,7 @@ use super::{CacheKey, TURN_VISITS_MAX};
 pub(super) struct DuePartitions {
     keys: BTreeSet<CacheKey>,
     last: Option<CacheKey>,
-    /// The ranges that the polls of this turn have scanned.
+    /// The partitions and ranges that the polls of this turn have scanned.
     scanned: usize,
 }
 
@@ -39,6 +39,7 @@ impl DuePartitions {
         if self.scanned >= TURN_VISITS_MAX {
             return None;
         }
+        self.scanned += 1;
         let later = self.last.and_then(|last| self.keys.range((Excluded(last), Unbounded)).next());
         self.last = later.or(self.keys.first()).copied();
         self.keys.take(&self.last?)

@@ -339,3 +339,17 @@ fn the_quorum_raises_kraft_version() {
     let wrong = [("kraft.version", 1), ("no.such.version", 1)];
     assert_eq!(ask(&wrong, false, Ok(())), said);
 }
+
+#[test]
+fn a_repeated_feature_cannot_enable_what_its_last_level_lacks() {
+    let update = |(feature, max_version_level): (&'static str, i16)| update_features_request::FeatureUpdateKey {
+        feature: feature.into(),
+        max_version_level,
+        ..Default::default()
+    };
+    let feature_updates =
+        [(METADATA_VERSION, 23), (crate::features::ELR_VERSION, 1), (METADATA_VERSION, 21)].map(update).into();
+    let request = UpdateFeaturesRequest { feature_updates, ..Default::default() };
+    let result = Cluster::new(at(21)).controller.update_features(&request, &mut |_, _| Ok(()));
+    assert_eq!((result.records.len(), result.response.error_code), (0, ErrorCode::InvalidRequest as i16));
+}

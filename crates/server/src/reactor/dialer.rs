@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use broker::LinkId;
 use mio::Token;
 use mio::event::Event;
+use protocol::records::DECOMPRESSED_BYTES_MAX;
 use protocol::time::Now;
 
 use super::context::Context;
@@ -16,9 +17,6 @@ use crate::dial::{DialStep, Dials, Target};
 use crate::frame::Limit;
 use crate::workers::{Job, Workers};
 use crate::{clock, sockets};
-
-/// A mirror's source does not know this node's limits. This is Kafka's default limit of a request.
-const SOURCE_FRAME_BYTES: usize = 100 << 20;
 
 #[derive(Default)]
 pub struct Dialer {
@@ -72,14 +70,16 @@ impl Dialer {
                     return self.dial(cx, link, next);
                 }
                 let purpose = Purpose::Link { id: link, connected: false };
-                // A fetch response has at least one batch, which can be as large as the request that brought it.
+                // A fetch response has at least one batch, which can be as large as the request that brought it. A lower limit for
+                // requests bounds neither the batches that a leader decompresses or builds, nor those of a mirror's source.
                 let config = cx.node.config();
-                let sizes = [config.socket_request_max_bytes, config.replica_fetch_response_max_bytes];
+                let sizes = [
+                    config.socket_request_max_bytes.max(DECOMPRESSED_BYTES_MAX as i32),
+                    config.replica_fetch_response_max_bytes,
+                ];
                 let bytes: usize = sizes.iter().map(|bytes| bytes.unsigned_abs() as usize).sum();
-                let frame_max = match cx.node.link_purpose(link).is_some_and(|of| of.is_of_other_cluster()) {
-                    true => Limit(bytes.max(SOURCE_FRAME_BYTES), "the limit of a mirror's responses"),
-                    false => Limit(bytes, "socket.request.max.bytes plus replica.fetch.response.max.bytes"),
-                };
+                let frame_max =
+                    Limit(bytes, "socket.request.max.bytes, at least 100 MiB, plus replica.fetch.response.max.bytes");
                 cx.channels.insert(token, Channel::new(stream, purpose, frame_max, clock::mono_ms()));
                 cx.node.shared().links.insert(link, token);
             }
