@@ -87,8 +87,9 @@ fn limit_topics(groups: &mut [Group]) {
             bytes += more;
             names.extend(Vec::from_iter(new().cloned()));
         } else {
+            let count = group.topics.len();
             group.topics = group.positions.keys().map(|(topic, _)| topic.clone()).collect();
-            group.lacks_topics = true;
+            group.lacks_topics |= group.topics.len() < count;
         }
     }
 }

@@ -97,9 +97,13 @@ pub(crate) fn union<'a>(subscriptions: impl Iterator<Item = &'a BTreeSet<String>
 }
 
 /// Every change of a group takes time for each name in its distinct subscriptions.
-pub(crate) fn check_subscriptions<'a>(all: impl Iterator<Item = &'a BTreeSet<String>>) -> Result<(), Refusal> {
+pub(crate) fn check_subscriptions<'a>(
+    others: impl Iterator<Item = &'a BTreeSet<String>>,
+    new: &'a BTreeSet<String>,
+) -> Result<(), Refusal> {
     const NAMES_MAX: usize = 200_000;
-    if distinct(all).into_iter().map(BTreeSet::len).sum::<usize>() > NAMES_MAX {
+    let mut all = distinct(others);
+    if all.insert(new) && all.into_iter().map(BTreeSet::len).sum::<usize>() > NAMES_MAX {
         let message = format!("The different subscriptions of the group may name {NAMES_MAX} topics in sum.");
         return refuse(ErrorCode::GroupMaxSizeReached, message);
     }

@@ -739,20 +739,20 @@ fn closing_a_log_syncs_only_unflushed_changes() {
 
 #[test]
 fn the_batches_in_the_value_of_a_torn_batch_do_not_join_the_log() {
-    let mut outer = BatchBuilder::new(BatchSpec { base_offset: Offset(1), ..Default::default() });
-    outer.append(0, None, Some(&[batch_at(1_000), batch_at(1_001), vec![1; 4_200]].concat()), &[]);
+    let mut outer = BatchBuilder::new(BatchSpec { base_offset: Offset(2), ..Default::default() });
+    outer.append(0, None, Some(&[batch_at(1_000), batch_at(1_002), vec![1; 4_200]].concat()), &[]);
     let whole = [batch_at(0), outer.build()].concat();
     for padding in [0, 1_000] {
         let disk = MemDisk::new();
-        put(&disk, "00000000000000000000.log", &[&whole[..4_096], &vec![0; padding]].concat());
-        assert_eq!(open(&disk, &small_segments(), Evidence::SameBoot).end_offset(), Offset(1));
+        disk.put(Path::new(DIR).join("00000000000000000000.log"), &[&whole[..4_096], &vec![0; padding]].concat());
+        assert_eq!(open(&disk, &small_segments(), Evidence::SameBoot).end_offset(), Offset(2));
     }
 }
 
 #[test]
 fn a_batch_with_a_damaged_length_and_body_is_not_taken_for_a_torn_one() {
-    let (disk, mut bytes) = (MemDisk::new(), Vec::from_iter((0..10).flat_map(batch_at)));
+    let (disk, mut bytes) = (MemDisk::new(), Vec::from_iter((0..10).step_by(2).flat_map(batch_at)));
     [9, 30].into_iter().for_each(|at| bytes[batch_at(0).len() + at] ^= 1);
-    put(&disk, "00000000000000000000.log", &bytes);
+    disk.put(Path::new(DIR).join("00000000000000000000.log"), &bytes);
     assert_eq!(open(&disk, &small_segments(), Evidence::SameBoot).end_offset(), Offset(10));
 }

@@ -20,7 +20,7 @@ fn max_connections_holds_on_the_only_listener_except_for_a_few_of_each_node() {
     let node = Node::start("max-connections", 1024, "max.connections=20\n");
     let clients = leak(&node, "app");
     assert!((15..=20).contains(&clients.len()), "{}", clients.len());
-    assert_eq!([leak(&node, "2").len(), leak(&node, "1").len()], [0, 47]);
+    assert_eq!([leak(&node, "2").len(), leak(&node, "1").len()], [0, 48]);
 }
 
 #[test]

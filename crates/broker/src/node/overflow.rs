@@ -33,7 +33,7 @@ pub(super) struct Overflow {
 impl Node {
     /// Marks a connection that the driver has just accepted as one above the limit.
     /// DIFFERS: at `max.connections`, a Kafka broker with one listener makes other brokers wait like clients. Zwirn closes
-    /// the connections of clients, and admits up to 47 further ones for each of the cluster's nodes.
+    /// the connections of clients, and admits up to 48 further ones for each of the cluster's nodes.
     pub fn accepted_over_limit(&mut self, conn: ConnId, now: Now) {
         self.overflow.pending.retain(|conn, _| self.gateway.is_open(*conn));
         self.overflow.pending.insert(conn, now.mono_ms);

@@ -167,7 +167,7 @@ impl Reads {
         outcomes: &mut Vec<Outcome>,
     ) {
         let key = read.request.key;
-        let is_wanted = replicas.awaits_remote_read(&read.request);
+        let is_wanted = replicas.awaits_remote_read(&read.request) && replicas.has_room_for_remote_read(&read.request);
         let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key)).filter(|_| is_wanted) else {
             let result = if is_wanted { Err(ErrorCode::KafkaStorageError) } else { Ok(ReadAnswer::Nothing) };
             return read.answer(result, replicas, world);

@@ -297,7 +297,7 @@ impl ConsumerGroup {
             return Ok(());
         }
         let others = self.members.iter().filter(|(other, _)| *other != id).map(|(_, member)| &member.info.topics);
-        check_subscriptions(others.chain([&info.topics]))
+        check_subscriptions(others, &info.topics)
     }
 
     /// A regular expression that no member uses yet must compile.

@@ -137,7 +137,7 @@ impl ShareGroup {
         }
         if known.is_none_or(|known| known.topics != info.topics) {
             let others = self.members.iter().filter(|(id, _)| **id != request.member_id);
-            check_subscriptions(others.map(|(_, member)| &member.info.topics).chain([&info.topics]))?;
+            check_subscriptions(others.map(|(_, member)| &member.info.topics), &info.topics)?;
         }
         let cause = match known {
             Some(known) if *known == info => return Ok(None),

@@ -257,11 +257,14 @@ impl ColdReads {
         self.remote_pending_ms.unwrap_or(world.now.mono_ms) + world.config.remote_fetch_max_wait_ms
     }
 
-    /// Whether the read's owner has not canceled it, and still has room for its records.
+    /// Whether the read's owner has not canceled it.
     pub fn awaits(&self, read: &RemoteRead) -> bool {
-        let Some(operation) = self.operations.get(&read.operation) else { return true };
-        operation.remote_bytes < REMOTE_BYTES_MAX.into()
-            && operation.owner.is_none_or(|owner| self.by_owner.contains(&(owner, read.operation)))
+        let owner = self.operations.get(&read.operation).and_then(|operation| operation.owner);
+        owner.is_none_or(|owner| self.by_owner.contains(&(owner, read.operation)))
+    }
+
+    pub fn has_room_for(&self, read: &RemoteRead) -> bool {
+        self.operations.get(&read.operation).is_none_or(|operation| operation.remote_bytes < REMOTE_BYTES_MAX.into())
     }
 
     pub fn add_remote_result(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>) -> Option<Completion> {

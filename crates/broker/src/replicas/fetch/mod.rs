@@ -156,6 +156,10 @@ impl Replicas {
         self.reads.awaits(read)
     }
 
+    pub fn has_room_for_remote_read(&self, read: &RemoteRead) -> bool {
+        self.reads.has_room_for(read)
+    }
+
     pub fn on_remote_read(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>, world: &World<'_>) {
         let completion = self.reads.add_remote_result(read, result);
         self.resume_after_reads(completion, world);
