@@ -65,8 +65,8 @@ pub struct FetchSession {
     rank_next: u64,
     /// In a session without topic ids, the name by which each topic was requested.
     names: BTreeMap<Uuid, String>,
-    /// In a session without topic ids, the partitions of topics that do not exist.
-    missing: BTreeMap<(String, i32), SessionEntry>,
+    /// In a session without topic ids, the partitions of topics that do not exist, each with its rank.
+    missing: BTreeMap<(String, i32), (u64, SessionEntry)>,
     /// The length of all names in `names` and `missing`.
     name_bytes: usize,
 }
@@ -236,17 +236,27 @@ impl FetchSession {
     /// Adds a partition of an unknown topic, unless the session already has [`MISSING_MAX`] of
     /// them.
     pub fn put_missing(&mut self, name: &str, partition: i32, entry: SessionEntry) {
-        if self.missing.len() < MISSING_MAX && self.missing.insert((name.to_owned(), partition), entry).is_none() {
+        let ranked = (self.next_rank(), entry);
+        if self.missing.len() < MISSING_MAX && self.missing.insert((name.to_owned(), partition), ranked).is_none() {
             self.name_bytes += name.len();
         }
     }
 
     pub fn forget_missing(&mut self, name: &str, partition: i32) -> Option<SessionEntry> {
-        self.missing.remove(&(name.to_owned(), partition)).inspect(|_| self.name_bytes -= name.len())
+        let (_, entry) = self.missing.remove(&(name.to_owned(), partition))?;
+        self.name_bytes -= name.len();
+        Some(entry)
     }
 
     pub fn missing(&self) -> impl Iterator<Item = (&str, i32)> {
         self.missing.keys().map(|(name, partition)| (name.as_str(), *partition))
+    }
+
+    /// [`Self::missing`] in the order in which the client asked for them.
+    pub fn missing_in_order(&self) -> impl Iterator<Item = (&str, i32)> {
+        let mut missing: Vec<_> = self.missing.iter().collect();
+        missing.sort_unstable_by_key(|(_, (rank, _))| *rank);
+        missing.into_iter().map(|((name, partition), _)| (name.as_str(), *partition))
     }
 
     /// Whether it has over [`MISSING_MAX`] partitions that do not exist, or a name that no topic can have.

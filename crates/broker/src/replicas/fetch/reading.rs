@@ -354,7 +354,7 @@ fn add_names(session: &FetchSession, wait: &FetchWait, result: &mut FetchResult,
             .or_insert_with(|| session.name_of(key.topic_id).unwrap_or_default().to_owned());
     }
     let rights = wait.rights(world);
-    result.unknown.extend(session.missing().map(|(name, partition)| {
+    result.unknown.extend(session.missing_in_order().map(|(name, partition)| {
         let may_read = rights.may(Operation::Read, ResourceType::Topic, name);
         let code = if may_read { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::TopicAuthorizationFailed };
         (name.to_owned(), partition, code)
