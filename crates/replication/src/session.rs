@@ -65,7 +65,7 @@ pub struct FetchSession {
     rank_next: u64,
     /// In a session without topic ids, the name by which each topic was requested.
     names: BTreeMap<Uuid, String>,
-    /// In a session without topic ids, the partitions of topics that do not exist, each with its rank.
+    /// In a session without topic ids, the partitions of unknown or denied topics, each with its rank.
     missing: BTreeMap<(String, i32), (u64, SessionEntry)>,
     /// The length of all names in `names` and `missing`.
     name_bytes: usize,

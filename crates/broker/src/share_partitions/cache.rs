@@ -78,6 +78,7 @@ impl CachedPartition {
         self.state_and_reader().map(|(state, _)| state)
     }
 
+    /// First releases the records of departed members, so that no caller sees them as acquired.
     pub fn state_and_reader(&mut self) -> Option<(&mut SharePartition, &mut LogReader)> {
         self.release_departed();
         if let Stage::Active(state) = &mut self.stage { Some((state, &mut self.reader)) } else { None }
