@@ -19,7 +19,7 @@ const SMALLER_RUNS: u32 = 20_000;
 /// Runs all unit tests, one of which runs the fuzz targets.
 pub fn stage(root: &Path) -> Result<Outcome, String> {
     // The test reads the number of inputs from the environment.
-    let mut command = cargo_command(root, &["test", "--quiet", "--workspace"]);
+    let mut command = cargo_command(root, &["test", "--quiet", "--workspace", "--no-fail-fast"]);
     command.env("FUZZ_INPUTS", CI_INPUTS);
     run_command(command)?;
     Ok(Outcome::Note(format!("with {CI_INPUTS} mutated inputs for each fuzz target")))

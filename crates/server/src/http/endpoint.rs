@@ -169,10 +169,14 @@ impl Endpoint {
     /// Returns the time at which to continue, or `None` if the listener's backlog is empty.
     fn accept(&mut self, at: usize) -> Option<i64> {
         for _ in 0..ACCEPTS_MAX {
-            if self.connections.len() > self.connections_max
-                && let Err(at_ms) = self.make_room()
-            {
-                return Some(at_ms);
+            if self.connections.len() >= self.connections_max {
+                // Room is made only for a connection that waits. Otherwise the last one could lose its place before its first step.
+                if !has_backlog(&self.listeners[at]) {
+                    return None;
+                }
+                if let Err(at_ms) = self.make_room() {
+                    return Some(at_ms);
+                }
             }
             match self.listeners[at].accept() {
                 Ok((socket, peer)) => self.begin(socket, peer.ip().to_canonical()),
