@@ -200,10 +200,10 @@ pub fn set_partition_leader_epoch(batch: &mut [u8], epoch: LeaderEpoch) {
     patch(batch, EPOCH_AT, &epoch.0.to_be_bytes());
 }
 
-/// For `message.timestamp.type=CreateTime`: corrects a header whose timestamp type or maximum timestamp is wrong, and
-/// recomputes the CRC.
+/// For `message.timestamp.type=CreateTime`: corrects a header whose timestamp type or maximum timestamp is wrong, removes
+/// a delete horizon, and recomputes the CRC.
 pub fn set_create_time(batch: &mut [u8], max_timestamp: i64) {
-    let attributes = bytes_at(batch, ATTRIBUTES_AT).map_or(0, i16::from_be_bytes) & !LOG_APPEND_TIME;
+    let attributes = bytes_at(batch, ATTRIBUTES_AT).map_or(0, i16::from_be_bytes) & !(LOG_APPEND_TIME | DELETE_HORIZON);
     set_time(batch, attributes, max_timestamp);
 }
 

@@ -258,6 +258,22 @@ fn patches_leave_the_crc_valid() {
 }
 
 #[test]
+fn a_producer_cannot_set_a_delete_horizon() {
+    let (batch, mut scratch, mut sent) = (Batch::parse(WALKTHROUGH).unwrap(), Scratch::default(), Vec::new());
+    let keep = vec![true; batch.header.records_count as usize];
+    retain(&batch.header, batch.records(&mut scratch).unwrap(), &keep, Some(1), &mut sent).unwrap();
+    for create_time in [true, false] {
+        let stored = prepare(&sent, &Rules { create_time, ..rules() }, None, &mut scratch).unwrap().unwrap();
+        let stored = Batch::parse(&stored).unwrap();
+        stored.verify_crc().unwrap();
+        assert_eq!(
+            (stored.header.delete_horizon_ms(), stored.header.max_timestamp),
+            (None, batch.header.max_timestamp)
+        );
+    }
+}
+
+#[test]
 fn refusals_have_kafkas_codes() {
     let mut scratch = Scratch::default();
     let mut code = |bytes: &[u8], rules: &Rules| {

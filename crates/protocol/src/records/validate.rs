@@ -202,15 +202,18 @@ pub fn validate(
         None => check_records(&batch, rules, scratch)?,
     };
     let is_right = header.timestamp_type() == TimestampType::CreateTime && header.max_timestamp == last;
+    // DIFFERS: Kafka stores a delete horizon that a producer has set, so its tombstones can vanish before consumers and followers have
+    // read them. Zwirn removes it.
+    let has_horizon = header.delete_horizon_ms().is_some();
     Ok(ValidatedBatch {
         header,
         recompress: rules.compression.filter(|wanted| *wanted != compression),
-        max_timestamp: Some(last).filter(|_| rules.create_time && !is_right),
+        max_timestamp: Some(last).filter(|_| rules.create_time && !is_right || has_horizon),
     })
 }
 
-/// Validates the records of one partition. Returns the batch to append if it differs from `bytes`, because its maximum
-/// timestamp was wrong or the topic has another codec.
+/// Validates the records of one partition. Returns the batch to append if it differs from `bytes`, because its header
+/// was wrong or the topic has another codec.
 pub fn prepare(
     bytes: &[u8],
     rules: &Rules,
