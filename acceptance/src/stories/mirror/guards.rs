@@ -7,8 +7,8 @@ use crate::cluster::Cluster;
 use crate::env::{Env, Side, expect};
 use crate::wire;
 
-/// The command reads this many groups over several connections.
-const GROUPS: usize = 30;
+/// The command reads this many groups over several connections. Their ids are long, so the mirror copies them in several steps.
+const GROUPS: usize = 70;
 
 pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     let Some(jars) = client_jars(env) else { return Ok(()) };
@@ -22,7 +22,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     ["early", "late", "old", "kept"].iter().try_for_each(|user| change_grant(&a, "--add", user))?;
     b.run(&format!("mirror create dr --acls --from {}", a.servers))?;
 
-    let groups = String::from_iter((0..GROUPS).map(|number| format!(" --group idle-{number}")));
+    let groups = String::from_iter((0..GROUPS).map(|number| format!(" --group idle-{number:0>1000}")));
     a.run(&format!("consumer-groups --reset-offsets --to-earliest --execute --topic {TOPIC}{groups}"))?;
     reset_share_group(&a)?;
     clients.connect(&a)?.run(&["begin-offset pending"])?;
@@ -34,6 +34,8 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     clients.run(&["commit pending"])?;
     b.run("mirror switchover dr")?;
     take_jobs(&b, 1 + PARTITIONS as usize)?;
+    let copied = b.run("consumer-groups --list")?.stdout.matches("idle-").count();
+    expect(copied == GROUPS, || format!("the destination has {copied} of {GROUPS} idle groups"))?;
     let offsets = clients.connect(&b)?.run(&["offsets"])?;
     expect(offsets.ends_with('1'), || format!("the transaction's offset is missing from {offsets:?}"))?;
     change_grant(&b, "--remove --force", "early")?;

@@ -3,7 +3,7 @@
 //! The coordinator writes them itself, in the turn in which it has seen that their topics are still copies. No late request can therefore
 //! overwrite a group's progress after a failover.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::task::Poll;
 
 use coordinator::OFFSETS_TOPIC;
@@ -22,7 +22,14 @@ use super::rounds::{Findings, Progress};
 use super::source::{SourceMetadata, metadata_request};
 use crate::links::{Outgoing, Peer};
 
+const LOGGED_GROUPS_MAX: usize = 10;
 const BATCH_GROUPS: usize = 200;
+/// One turn matches this many bytes of ids against the mirror's patterns.
+const STEP_ID_BYTES: usize = 32 << 10;
+/// One turn compares and writes this many bytes of offsets, and one more group. The coordinator limits a client's unreplicated writes.
+const STEP_OFFSET_BYTES: usize = 1 << 20;
+/// An offset's record has this many bytes besides its names and its metadata.
+const OFFSET_BYTES: usize = 64;
 
 /// A group's offsets in both clusters.
 struct Difference {
@@ -35,8 +42,10 @@ struct Difference {
 enum Phase {
     /// Each broker has its listing between two responses with the leaders of the offsets topic. The last response has the user's rights.
     Listing(BTreeMap<NodeId, Peer>),
-    /// Each group has the source's response, and then the local one.
+    /// The source returns the groups' offsets.
     Reading(Vec<Group>),
+    /// Each group has the source's offsets, and this broker returns its own.
+    Comparing(Vec<(Group, Offsets)>),
     /// All brokers report how far their copies have come.
     Bounding(Vec<Difference>),
     /// Each group has the topics in which it is behind the source.
@@ -46,8 +55,12 @@ enum Phase {
 pub(super) struct GroupSync {
     phase: Phase,
     responses: Vec<ResponseSlot>,
-    /// Each group has its coordinator on the source.
-    queue: BTreeMap<Group, Target>,
+    /// The listed groups that are not read yet, by their coordinator on the source.
+    listings: Vec<(Target, Vec<Group>)>,
+    /// The source's responses that are not compared yet.
+    backlog: VecDeque<(Group, ResponseSlot)>,
+    /// The time of the last step. A turn takes one step at most.
+    step_ms: i64,
     /// The first problem. The other groups are still copied.
     problem: Option<String>,
     /// Unchanged offsets are written too, or they could expire right after a failover. Those of share groups do not expire.
@@ -59,6 +72,20 @@ fn copied_topic(name: &str, cx: &Context<'_>) -> Option<Uuid> {
     let id = *cx.world.image.topic_ids.get(name)?;
     let topic = cx.world.image.mirrors.topics.get(&id)?;
     (topic.mirror == cx.mirror && topic.state == TopicState::Mirroring).then_some(id)
+}
+
+fn is_coordinator(group: &str, cx: &mut Context<'_>) -> Result<bool, String> {
+    let Some(shards) = cx.world.image.topic(OFFSETS_TOPIC) else {
+        if !matches!(cx.outcomes.last(), Some(Outcome::CreateOffsetsTopic)) {
+            cx.outcomes.push(Outcome::CreateOffsetsTopic);
+        }
+        return Err(format!("this cluster has no topic {OFFSETS_TOPIC} yet; see offsets.topic.replication.factor"));
+    };
+    let shard = shards.partitions.get(&coordinator::partition_of(group, shards.partition_count()));
+    let shard = shard
+        .filter(|shard| shard.has_leader())
+        .ok_or_else(|| format!("a partition of {OFFSETS_TOPIC} has no leader"))?;
+    Ok(shard.leader == cx.world.config.node_id)
 }
 
 /// The source silently leaves out groups unless the user may describe the cluster. Some services do not tell a user's rights.
@@ -121,7 +148,12 @@ impl GroupSync {
         let rights = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
         responses
             .extend(brokers.values().next().map(|peer| cx.ask(Target::Source(peer.clone()), Outgoing::new(rights))));
-        GroupSync { phase: Phase::Listing(brokers), responses, queue: BTreeMap::new(), problem: None, renews }
+        let (listings, backlog, problem) = Default::default();
+        GroupSync { phase: Phase::Listing(brokers), responses, listings, backlog, step_ms: i64::MIN, problem, renews }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        if self.responses.is_empty() { self.step_ms + 1 } else { i64::MAX }
     }
 
     pub fn poll(&mut self, findings: &mut Findings, cx: &mut Context<'_>) -> Progress {
@@ -134,83 +166,103 @@ impl GroupSync {
                 let (listings, rights) = responses.as_chunks();
                 self.note(rights.iter().try_for_each(check_rights));
                 for (peer, [_, slot, _]) in brokers.values().zip(listings) {
-                    let result = self.enqueue(&Target::Source(peer.clone()), slot, cx);
+                    let result = self.enqueue(Target::Source(peer.clone()), slot);
                     self.note(result);
                 }
                 self.note(check_coordinators(listings.iter().flat_map(|[before, _, after]| [before, after]), &brokers));
             }
-            Phase::Reading(groups) => self.compare(groups, &responses, cx),
+            Phase::Reading(groups) => self.backlog.extend(groups.into_iter().zip(responses)),
+            Phase::Comparing(groups) => self.compare(groups, &responses, cx),
             Phase::Bounding(differences) => self.write(differences, &responses, cx),
             Phase::Writing(groups) => {
                 for ((group, behind), slot) in groups.into_iter().zip(&responses) {
-                    let result = group
-                        .write_result(slot)
-                        .map_err(|why| format!("this cluster refuses those of a group ({why})"));
+                    let result = group.write_result(slot).map_err(|why| {
+                        findings.refused_groups.extend(
+                            (findings.refused_groups.len() < LOGGED_GROUPS_MAX)
+                                .then(|| (group.id.clone(), why.clone())),
+                        );
+                        format!(
+                            "this cluster refuses those of a group ({why}), which the log of broker {} names",
+                            cx.world.config.node_id
+                        )
+                    });
                     findings
                         .active_groups
                         .extend((self.note(result) == Some(false) && !behind.is_empty()).then_some((group.id, behind)));
                 }
             }
         }
-        if self.responses.is_empty() {
-            self.read_next_batch(cx);
+        if self.responses.is_empty() && cx.now_ms() > self.step_ms {
+            if self.backlog.is_empty() { self.read_source(cx) } else { self.read_local(cx) }
         }
-        if self.responses.is_empty() { Poll::Ready(self.problem.take().map_or(Ok(()), Err)) } else { Poll::Pending }
+        let is_over = self.responses.is_empty() && self.listings.is_empty() && self.backlog.is_empty();
+        if is_over { Poll::Ready(self.problem.take().map_or(Ok(()), Err)) } else { Poll::Pending }
     }
 
     fn note<T>(&mut self, result: Result<T, String>) -> Option<T> {
         result.map_err(|why| self.problem.get_or_insert(why)).ok()
     }
 
-    fn enqueue(&mut self, broker: &Target, slot: &ResponseSlot, cx: &mut Context<'_>) -> Result<(), String> {
+    fn enqueue(&mut self, broker: Target, slot: &ResponseSlot) -> Result<(), String> {
         let failed = |why| format!("the source does not list all groups ({why})");
         let response: ListGroupsResponse<'_> = slot.decode().map_err(failed)?;
-        for listed in response.groups.iter().filter(|listed| cx.settings.groups.contains(&listed.group_id)) {
-            let Some(shards) = cx.world.image.topic(OFFSETS_TOPIC) else {
-                cx.outcomes.push(Outcome::CreateOffsetsTopic);
-                return Err(format!(
-                    "this cluster has no topic {OFFSETS_TOPIC} yet; see offsets.topic.replication.factor"
-                ));
-            };
-            let shard = shards.partitions.get(&coordinator::partition_of(&listed.group_id, shards.partition_count()));
-            let shard = shard
-                .filter(|shard| shard.has_leader())
-                .ok_or_else(|| format!("a partition of {OFFSETS_TOPIC} has no leader"));
-            if self.note(shard).is_some_and(|shard| shard.leader == cx.world.config.node_id) {
-                let group = Group {
-                    id: listed.group_id.to_string(),
-                    is_share: listed.group_type.eq_ignore_ascii_case("share"),
-                };
-                self.queue.insert(group, broker.clone());
-            }
-        }
+        let groups = response.groups.iter().rev().map(|listed| Group {
+            id: listed.group_id.to_string(),
+            is_share: listed.group_type.eq_ignore_ascii_case("share"),
+        });
+        self.listings.push((broker, groups.collect()));
         check_code(response.error_code).map_err(failed)
     }
 
-    fn read_next_batch(&mut self, cx: &mut Context<'_>) {
-        let mut groups = Vec::new();
-        for (group, source) in std::iter::from_fn(|| self.queue.pop_first()).take(BATCH_GROUPS) {
-            let targets = [source, Target::Broker(cx.world.config.node_id)];
-            self.responses.extend(targets.map(|target| cx.ask(target, group.read_request())));
-            groups.push(group);
+    fn read_source(&mut self, cx: &mut Context<'_>) {
+        let (mut groups, mut bytes) = (Vec::new(), 0);
+        while groups.len() < BATCH_GROUPS
+            && bytes < STEP_ID_BYTES
+            && let Some((source, mut listed)) = self.listings.pop()
+        {
+            let Some(group) = listed.pop() else { continue };
+            bytes += group.id.len() + 1;
+            if cx.settings.groups.contains(&group.id) && self.note(is_coordinator(&group.id, cx)) == Some(true) {
+                self.responses.push(cx.ask(source.clone(), group.read_request()));
+                groups.push(group);
+            }
+            // The source's brokers take turns, so that they work in parallel.
+            self.listings.insert(0, (source, listed));
         }
-        self.phase = Phase::Reading(groups);
+        (self.phase, self.step_ms) = (Phase::Reading(groups), cx.now_ms());
     }
 
-    fn compare(&mut self, groups: Vec<Group>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
-        let mut differences = Vec::new();
-        for (group, [theirs, ours]) in groups.into_iter().zip(responses.as_chunks().0) {
+    fn read_local(&mut self, cx: &mut Context<'_>) {
+        let (mut groups, mut bytes) = (Vec::new(), 0);
+        while bytes < STEP_OFFSET_BYTES
+            && let Some((group, slot)) = self.backlog.pop_front()
+        {
             let failed = |why| {
                 format!(
                     "the source does not return those of a group ({why}); the mirror's user needs Describe on each group that groups.include selects"
                 )
             };
-            let mut source = self.note(group.read_result(theirs).map_err(failed)).unwrap_or_default();
+            let mut source = self.note(group.read_result(&slot).map_err(failed)).unwrap_or_default();
+            for (topic, offsets) in &source {
+                bytes += offsets
+                    .values()
+                    .map(|of| OFFSET_BYTES + group.id.len() + topic.len() + of.metadata.len())
+                    .sum::<usize>();
+            }
             source.retain(|topic, _| copied_topic(topic, cx).is_some());
-            let local = || {
-                group.read_result(ours).map_err(|why| format!("this cluster does not return those of a group ({why})"))
-            };
-            let Some(local) = (!source.is_empty()).then(local).and_then(|result| self.note(result)) else { continue };
+            if !source.is_empty() {
+                self.responses.push(cx.ask(Target::Broker(cx.world.config.node_id), group.read_request()));
+                groups.push((group, source));
+            }
+        }
+        (self.phase, self.step_ms) = (Phase::Comparing(groups), cx.now_ms());
+    }
+
+    fn compare(&mut self, groups: Vec<(Group, Offsets)>, responses: &[ResponseSlot], cx: &mut Context<'_>) {
+        let mut differences = Vec::new();
+        for ((group, mut source), slot) in groups.into_iter().zip(responses) {
+            let failed = |why| format!("this cluster does not return those of a group ({why})");
+            let Some(local) = self.note(group.read_result(slot).map_err(failed)) else { continue };
             let keeps_all = self.renews || group.is_share;
             retain(&mut source, |topic, partition, offset| keeps_all || !has_offset(&local, topic, partition, offset));
             differences.extend((!source.is_empty()).then_some(Difference { group, source, local }));

@@ -25,7 +25,6 @@ pub(super) struct GroupOffset {
 /// The keys are topic names and partition numbers.
 pub(super) type Offsets = BTreeMap<String, BTreeMap<i32, GroupOffset>>;
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Group {
     pub id: String,
     pub is_share: bool,

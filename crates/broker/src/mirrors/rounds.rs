@@ -31,6 +31,8 @@ pub(super) struct Findings {
     problems: Vec<String>,
     pub topic_problems: BTreeMap<String, String>,
     pub active_groups: BTreeMap<String, Vec<String>>,
+    /// Some of the groups whose offsets this cluster refuses, with the errors. Reports omit them, because their readers may not see groups.
+    pub refused_groups: BTreeMap<String, String>,
 }
 
 struct Round {
@@ -108,8 +110,9 @@ impl Rounds {
             advance(groups, "groups' offsets", |sync| sync.poll(findings, cx)),
         ];
         findings.problems.extend(problems.into_iter().flatten());
+        let due_ms = groups.as_ref().map_or(i64::MAX, GroupSync::next_deadline);
         let is_over = |round: &mut Round| round.topics.is_none() && round.acls.is_none() && round.groups.is_none();
-        let Some(round) = self.round.take_if(is_over) else { return i64::MAX };
+        let Some(round) = self.round.take_if(is_over) else { return due_ms };
         self.end(began_ms, round.findings, cx);
         self.next_ms(cx)
     }
@@ -143,6 +146,7 @@ impl Rounds {
             self.complete_layout = self.layout;
         } else if cx.now_ms() - *self.failing_since_ms.get_or_insert(began_ms) < PATIENCE_MS {
             findings.problems.clear();
+            findings.refused_groups.clear();
         }
         for why in findings.problems.iter().filter(|why| !self.findings.problems.contains(why)) {
             tracing::warn!(mirror = cx.mirror, why, "the mirror is incomplete");
@@ -151,6 +155,16 @@ impl Rounds {
             findings.topic_problems.iter().filter(|(topic, _)| !self.findings.topic_problems.contains_key(*topic))
         {
             tracing::warn!(mirror = cx.mirror, topic, why, "the mirror cannot create or update a topic");
+        }
+        for (group, why) in
+            findings.refused_groups.iter().filter(|(group, _)| !self.findings.refused_groups.contains_key(*group))
+        {
+            tracing::warn!(
+                mirror = cx.mirror,
+                group,
+                why,
+                "this cluster refuses a group's offsets; see docs/mirroring.md#limits"
+            );
         }
         self.findings = findings;
     }

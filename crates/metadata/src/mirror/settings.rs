@@ -146,7 +146,8 @@ impl Patterns {
     }
 
     pub fn matches(&self, name: &str) -> bool {
-        self.0.iter().any(|pattern| pattern.is_match(name))
+        // The default costs nothing, and also selects names with line breaks.
+        self.0.iter().any(|pattern| pattern.as_str() == "^(?:.*)$" || pattern.is_match(name))
     }
 }
 
