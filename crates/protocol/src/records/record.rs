@@ -27,6 +27,11 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
+    /// The encoded size without compression, including the headers.
+    pub fn size(&self) -> usize {
+        self.message.map_or(self.body_bytes, <[u8]>::len)
+    }
+
     pub(super) fn old((offset, timestamp): (Offset, i64), message: &Message<'a>) -> Record<'a> {
         let headers = Headers { count: 0, reader: Reader::new(&[]) };
         let (key, value) = (message.key, message.value);

@@ -10,8 +10,8 @@ use crate::placeholder::{is_placeholder, is_thinned};
 
 /// A digest ends after this many fingerprints, even within a batch.
 pub(super) const FINGERPRINTS_MAX: usize = 32 << 10;
-/// A digest ends with the batch in which its keys and values reach this size after decompression.
-const UNPACKED_BYTES_MAX: usize = 32 << 20;
+/// A digest ends with the batch in which its records reach this size after decompression.
+pub(super) const UNPACKED_BYTES_MAX: usize = 32 << 20;
 /// This bit of a batch's hash says that its transaction is aborted.
 pub(super) const ABORTED_BIT: u64 = 1 << 32;
 
@@ -202,7 +202,7 @@ impl DigestBuilder {
         let mut next_offset = self.digest.next_offset;
         for record in batch.records(scratch)? {
             let record = record?;
-            self.unpacked_bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+            self.unpacked_bytes += record.size();
             if !(next_offset..self.until.min(batch.header.next_offset())).contains(&record.offset) {
                 continue;
             }

@@ -168,3 +168,13 @@ fn a_response_is_bounded_and_checked_against_its_query() {
     bytes[33] = 0x7f;
     assert_eq!(Digest::decode_response(&bytes), Err(DigestRefusal::Unsupported));
 }
+
+#[test]
+fn headers_count_towards_the_size_of_a_digest() {
+    let query = DigestQuery { granularity: Granularity::Record, from: Offset(0), until: Offset(9) };
+    let (mut builder, mut batch) =
+        (DigestBuilder::new(query, Offset(0), Offset(9)), BatchBuilder::new(BatchSpec::default()));
+    batch.append(0, Some(b"k"), None, &[(b"h", Some(&vec![0; digest::UNPACKED_BYTES_MAX]))]);
+    builder.add(&Batch::parse(&batch.build()).expect("a batch"), &mut Scratch::default()).expect("intact");
+    assert!(builder.is_full());
+}

@@ -14,9 +14,13 @@
 //! The last three rules depend on later offsets, so a pass that finds such records is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use protocol::Offset;
-use protocol::records::{Batch, BatchHeader, RecordError, Scratch, retain};
+use protocol::records::{Batch, BatchHeader, Record, RecordError, RecordIter, Scratch, retain};
+
+/// Combining two versions of a batch can take 400 MiB, so the rebuilds of a process take turns. No disk is used meanwhile.
+static UNPACKING: Mutex<()> = Mutex::new(());
 
 /// The records that an earlier pass has kept wrongly. They are dropped unless both logs have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,6 +59,7 @@ pub(super) struct CompactedMerge {
     relies_on_source: bool,
     open_local: OpenBatches,
     open_imported: OpenBatches,
+    unpacked_bytes: u64,
 }
 
 impl CompactedMerge {
@@ -74,6 +79,11 @@ impl CompactedMerge {
 
     pub fn vanished_end(&self) -> Offset {
         self.vanished_end
+    }
+
+    /// Returns the size of the records that were decoded since the last call.
+    pub fn take_unpacked_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.unpacked_bytes)
     }
 
     pub fn on_source_hole(&mut self) {
@@ -102,31 +112,32 @@ impl CompactedMerge {
     /// Chooses the records that either version has, for a log whose cleaner may have removed too many. The third rule applies unless the
     /// source suspects its batch.
     pub fn unite(&mut self, local: &Batch<'_>, source: &Batch<'_>, is_suspect: bool) -> Result<Choice, RecordError> {
-        let (mut our_scratch, mut their_scratch, mut all) = (Scratch::default(), Scratch::default(), BTreeMap::new());
-        for record in local.records(&mut our_scratch)?.chain(source.records(&mut their_scratch)?) {
-            let record = record?;
-            let content = (record.key, record.value, record.timestamp);
-            // A flipped bit has moved one of the two batches here.
-            if all.insert(record.offset, record).is_some_and(|ours| (ours.key, ours.value, ours.timestamp) != content) {
-                return Ok(if is_suspect { Choice::Local } else { Choice::Source });
-            }
+        if local.bytes == source.bytes {
+            return Ok(Choice::Local);
         }
-        let (ours, theirs) = (records_of(Some(local))?, records_of(Some(source))?);
-        let is_local_value = |offset: &Offset| ours.get(offset) == Some(&false) && !theirs.contains_key(offset);
-        if !is_suspect && local.header.base_offset < self.known.values_end {
-            all.retain(|offset, _| !is_local_value(offset));
-        } else if !is_suspect && ours.keys().any(is_local_value) {
+        let _turn = UNPACKING.lock();
+        let (mut our_scratch, mut their_scratch) = Default::default();
+        let pairs = join(Some(local.records(&mut our_scratch)?), Some(source.records(&mut their_scratch)?));
+        let all = self.survey(pairs.clone(), [Some(local), Some(source)])?;
+        // A flipped bit has moved one of the two batches here.
+        if all.iter().any(|slot| slot.differs) {
+            return Ok(if is_suspect { Choice::Local } else { Choice::Source });
+        }
+        let drops_values = !is_suspect && local.header.base_offset < self.known.values_end;
+        if !is_suspect && !drops_values && all.iter().any(Slot::is_local_value) {
             self.first_local_value.get_or_insert(local.header.base_offset);
         }
-        for (records, choice) in [(ours, Choice::Local), (theirs, Choice::Source)] {
-            if records.keys().eq(all.keys()) {
-                return Ok(choice);
-            }
+        let stays = |slot: &Slot| !(drops_values && slot.is_local_value());
+        if all.iter().all(|slot| stays(slot) == slot.ours.is_some()) {
+            return Ok(Choice::Local);
+        } else if all.iter().all(|slot| stays(slot) == slot.theirs.is_some()) {
+            return Ok(Choice::Source);
         }
         // A cleaner that converts messages of the old formats begins the batch at the first one that it keeps.
         let header = if source.header.base_offset < local.header.base_offset { &source.header } else { &local.header };
-        let (keep, mut bytes) = (vec![true; all.len()], Vec::new());
-        retain(header, all.into_values().map(Ok), &keep, local.header.delete_horizon_ms(), &mut bytes)?;
+        let (keep, mut bytes) = (Vec::from_iter(all.iter().map(stays)), Vec::new());
+        let records = pairs.filter_map(|pair| pair.map(|[ours, theirs]| theirs.or(ours)).transpose());
+        retain(header, records, &keep, local.header.delete_horizon_ms(), &mut bytes)?;
         Ok(Choice::Filtered(bytes))
     }
 
@@ -137,7 +148,13 @@ impl CompactedMerge {
             self.relies_on_source = true;
             return Ok(Choice::Source);
         }
-        let (ours, theirs) = (records_of(local)?, records_of(source)?);
+        let _turn = UNPACKING.lock();
+        let all = {
+            let (mut our_scratch, mut their_scratch) = Default::default();
+            let ours = local.map(|batch| batch.records(&mut our_scratch)).transpose()?;
+            let theirs = source.map(|batch| batch.records(&mut their_scratch)).transpose()?;
+            self.survey(join(ours, theirs), [local, source])?
+        };
         let needs_marker = header.is_transactional() && !header.is_control();
         // A cleaner keeps the marker of every batch that it has, even of an emptied one.
         if (local.is_none() || source.is_none()) && self.known.batches.contains(&header.base_offset) {
@@ -148,38 +165,75 @@ impl CompactedMerge {
                 open.entry(header.producer_id).or_default().push(header.base_offset);
             }
         };
-        let has_new_tombstone = theirs.iter().any(|(offset, cancels)| *cancels && !ours.contains_key(offset));
+        let has_new_tombstone = all.iter().any(|slot| slot.theirs == Some(true) && slot.ours.is_none());
         if let Some(source) = source.filter(|_| has_new_tombstone) {
             if local.is_none() {
                 watch(&mut self.open_imported);
             }
-            let keep = theirs.iter().map(|(offset, cancels)| *cancels || ours.contains_key(offset)).collect();
+            let keep = all.iter().filter_map(|slot| Some(slot.theirs? || slot.ours.is_some())).collect();
             return filter(source, keep, Choice::Source);
         }
         let Some(local) = local else { return Ok(Choice::Neither) };
         if source.is_none() {
             watch(&mut self.open_local);
         }
-        let stays = |(offset, cancels): (&Offset, &bool)| *cancels || theirs.contains_key(offset);
-        let keep: Vec<bool> = ours.iter().map(stays).collect();
+        let keep: Vec<bool> = all.iter().filter_map(|slot| Some(slot.ours? || slot.theirs.is_some())).collect();
         if header.base_offset >= self.known.values_end {
             self.first_local_value = self.first_local_value.or(keep.contains(&false).then_some(header.base_offset));
             return Ok(Choice::Local);
         }
         Ok(match filter(local, keep, Choice::Local)? {
             // The cleaner keeps a producer's last batch even if it is empty.
-            Choice::Neither if source.is_some() && theirs.is_empty() => Choice::Source,
+            Choice::Neither if source.is_some() && all.iter().all(|slot| slot.theirs.is_none()) => Choice::Source,
             choice => choice,
         })
     }
+
+    fn survey<'a>(
+        &mut self,
+        pairs: impl Iterator<Item = Pair<'a>>,
+        batches: [Option<&Batch<'_>>; 2],
+    ) -> Result<Vec<Slot>, RecordError> {
+        let is_control = batches.map(|batch| batch.is_some_and(|batch| batch.header.is_control()));
+        let slots = pairs.map(|pair| {
+            let pair = pair?;
+            self.unpacked_bytes += pair.iter().flatten().map(|record| record.size() as u64).sum::<u64>();
+            let [ours, theirs] =
+                [0, 1].map(|side| pair[side].as_ref().map(|record| record.value.is_none() || is_control[side]));
+            let differs =
+                matches!(pair, [Some(a), Some(b)] if (a.key, a.value, a.timestamp) != (b.key, b.value, b.timestamp));
+            Ok(Slot { ours, theirs, differs })
+        });
+        slots.collect()
+    }
 }
 
-/// The offset of each record, and whether it is a tombstone or a marker.
-fn records_of(batch: Option<&Batch<'_>>) -> Result<BTreeMap<Offset, bool>, RecordError> {
-    let Some(batch) = batch else { return Ok(BTreeMap::new()) };
-    let mut scratch = Scratch::default();
-    let records = batch.records(&mut scratch)?;
-    records.map(|record| record.map(|r| (r.offset, r.value.is_none() || batch.header.is_control()))).collect()
+/// An offset that either version has. A batch can have ten million of them.
+struct Slot {
+    /// Whether that version's record is a tombstone or a marker.
+    ours: Option<bool>,
+    theirs: Option<bool>,
+    differs: bool,
+}
+
+impl Slot {
+    fn is_local_value(&self) -> bool {
+        self.ours == Some(false) && self.theirs.is_none()
+    }
+}
+
+/// The local record and the source's record at one offset.
+type Pair<'a> = Result<[Option<Record<'a>>; 2], RecordError>;
+
+fn join<'a>(ours: Option<RecordIter<'a>>, theirs: Option<RecordIter<'a>>) -> impl Iterator<Item = Pair<'a>> + Clone {
+    let mut sides = [ours, theirs].map(|records| records.into_iter().flatten().peekable());
+    // An error has no offset, so it comes first.
+    let offset_of = |record: &Result<Record<'_>, _>| record.as_ref().ok().map(|record| record.offset);
+    std::iter::from_fn(move || {
+        let next = sides.iter_mut().filter_map(|side| side.peek().map(offset_of)).min()?;
+        let [ours, theirs] = sides.each_mut().map(|side| side.next_if(|record| offset_of(record) == next).transpose());
+        Some(ours.and_then(|ours| Ok([ours, theirs?])))
+    })
 }
 
 fn filter(batch: &Batch<'_>, keep: Vec<bool>, whole: Choice) -> Result<Choice, RecordError> {

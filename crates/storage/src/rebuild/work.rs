@@ -27,6 +27,8 @@ use crate::{EpochEntry, Log};
 
 /// A step copies about this much, and a source should send about as much at once.
 pub const STEP_BYTES: u64 = 4 << 20;
+/// This many decoded bytes count as one byte of a step.
+const UNPACKED_PER_BYTE: u64 = 16;
 /// This many gaps in one answer are the work of a cleaner, whatever the topic's policy is today.
 const COMPACTED_GAPS_MIN: usize = 3;
 /// Further lost ranges are merged into the last one.
@@ -295,6 +297,10 @@ impl Rebuild {
                 false if is_matched => return stop(self, RebuildStep::SourceLacks(header.next_offset())),
                 false => return stop(self, RebuildStep::SourceDiverges),
             }
+            budget = budget.saturating_sub(self.compacted.take_unpacked_bytes() / UNPACKED_PER_BYTE);
+            if budget == 0 {
+                return Ok(RebuildStep::Advanced);
+            }
         }
         let is_whole = batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() == bytes.len();
         if self.is_compacted && is_whole {
@@ -342,6 +348,7 @@ impl Rebuild {
             self.note_vanished(self.next..found.header.next_offset());
             if !self.old.is_damaged_in(found.first_offset..found.header.next_offset()) {
                 self.combine(Some(found), None)?;
+                *budget = budget.saturating_sub(self.compacted.take_unpacked_bytes() / UNPACKED_PER_BYTE);
             }
             self.next = found.header.next_offset();
         }

@@ -30,8 +30,8 @@ use crate::effect::Job;
 use crate::replicas::upkeep::scrub::Scrub;
 use crate::replicas::{Outcome, ReplicaTable, ServiceState, Task, World};
 
-/// Each running rebuild holds a few megabytes.
-const RUNNING_MAX: usize = 4;
+/// Each running rebuild holds a few megabytes, and one of a disk's four threads that also create logs.
+const RUNNING_MAX: usize = 3;
 /// A rebuild that waits for a roll or a truncation tries again after this time.
 const BUSY_MS: i64 = 50;
 /// The pause after a failure doubles between these bounds.
