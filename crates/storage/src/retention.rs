@@ -14,6 +14,9 @@ use crate::scan::Scanner;
 use crate::segment::{Segment, TimeSource, base_of};
 use crate::{AgreedRetention, ColdRead, LeaderStart, Log};
 
+/// Each deleted segment pays for listing this many segments' files, and one more for each of its KiB.
+const LISTED_PER_DELETION: usize = 256;
+
 /// Reads the largest timestamp of a segment from its batches.
 pub struct AgeCheck {
     path: PathBuf,
@@ -231,7 +234,7 @@ impl Log {
 
     /// Deletes the segments below the log start offset. Those that are still being sealed follow later.
     pub(crate) fn delete_hidden_segments(&mut self, reason: Deletion, now: Now) -> io::Result<()> {
-        let oldest = self.first_segment_base();
+        let (oldest, mut deleted) = (self.first_segment_base(), Vec::new());
         // No replay can rebuild the snapshot at the local start of a tiered log, so it is on disk before the earlier segments go.
         let kept = self.segments.range(..=self.log_start.min(self.first_unsealed())).next_back().map(|(base, _)| *base);
         if let Some(kept) = kept.filter(|kept| *kept > oldest && self.config.is_tiered) {
@@ -253,15 +256,26 @@ impl Log {
             if is_kept {
                 self.keep_segment(base)?;
             }
+            deleted.push((base, segment.size));
             let pending = disposal::delete_segment(&*self.disk, &self.dir, base, reason)?;
             self.pending_deletions
                 .extend(pending.map(|file| (now.mono_ms.saturating_add(self.config.file_delete_delay_ms), file)));
         }
         if self.first_segment_base() > oldest {
             self.cancel_cleaning();
-            self.remove_snapshots(self.first_segment_base())?;
+            self.remove_snapshots_of(&deleted)?;
         }
         Ok(())
+    }
+
+    /// Only a listing finds the snapshots within segments. It delays the disk's other changes, so a few tiny segments among many cause none.
+    fn remove_snapshots_of(&mut self, deleted: &[(Offset, u32)]) -> io::Result<()> {
+        let allowance: usize = deleted.iter().map(|(_, size)| LISTED_PER_DELETION + (size >> 10) as usize).sum();
+        if allowance >= self.segments.len() + self.pending_deletions.len() {
+            return self.remove_snapshots(self.first_segment_base());
+        }
+        let path = |base| self.dir.join(crate::segment::file_name(base, "snapshot"));
+        deleted.iter().try_for_each(|(base, _)| self.disk.remove_side_file_later(&path(*base)))
     }
 
     /// Producer snapshots below an offset cover records that are gone.

@@ -69,6 +69,30 @@ fn a_queued_snapshot_counts_towards_the_queue() {
 }
 
 #[test]
+fn a_tiny_segment_among_many_takes_its_snapshot_along() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    append_weekly(&mut log, 0..300);
+    for start in [2, 3, 4, 200] {
+        log.set_log_start(Offset(start), NOW).expect("memory");
+        assert_eq!(snapshots(&disk).len() as i64, 300 - start);
+    }
+}
+
+#[test]
+fn queued_rolls_congest_their_log() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    let directory = DirectoryWrites::new(&Backlog::new(Arc::new(disk), &[]), Path::new("/logs"), 0);
+    log.defer_writes(&directory, PartitionKey::new(Uuid::ZERO, 0));
+    append_weekly(&mut log, 0..21);
+    assert!(log.is_congested(1) && !log.is_congested(2));
+    directory.take_work(false).run();
+    log.on_written().expect("memory");
+    assert_eq!((log.is_congested(1), directory.created_segments()), (false, 20));
+}
+
+#[test]
 fn an_interim_snapshot_is_held_encoded_and_only_while_producers_may_retry() {
     let disk = MemDisk::new();
     let mut log = create(&disk, LogConfig::default());

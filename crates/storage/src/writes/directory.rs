@@ -24,6 +24,7 @@ pub struct DirectoryWrites {
     /// While more than this is queued, producers wait and followers pause.
     pub(super) congested_bytes: u64,
     unmeasured_bytes: AtomicU64,
+    pub(super) created_segments: AtomicU64,
 }
 
 /// Work that runs the write queues of some logs in one directory.
@@ -43,7 +44,7 @@ pub struct WriteOutput {
 impl DirectoryWrites {
     /// `memory` is what the queued records should take.
     pub fn new(backlog: &Backlog, path: &Path, memory: usize) -> Arc<DirectoryWrites> {
-        let (ready, has_ready, blocked, queued_bytes, unmeasured_bytes) = Default::default();
+        let (ready, has_ready, blocked, queued_bytes, unmeasured_bytes, created_segments) = Default::default();
         let (path, lane) = (path.to_owned(), backlog.lane(path).clone());
         let congested_bytes = (memory as u64).clamp(8 << 20, 32 << 20);
         Arc::new(DirectoryWrites {
@@ -55,12 +56,18 @@ impl DirectoryWrites {
             blocked,
             queued_bytes,
             unmeasured_bytes,
+            created_segments,
         })
     }
 
     /// The bytes of records and producer snapshots that are not written yet.
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The number of segments that queued writes have created.
+    pub fn created_segments(&self) -> u64 {
+        self.created_segments.load(Ordering::Relaxed)
     }
 
     pub fn has_work(&self) -> bool {

@@ -12,6 +12,9 @@ use crate::Log;
 use crate::disposal::Deletion;
 use crate::log::StorageError;
 
+/// A roll has few bytes and takes long, and a producer can cause one with each batch. It waits while more than these are queued.
+const QUEUED_ROLLS_MAX: u64 = 16;
+
 /// The parts of a log that exist only in memory so far.
 #[derive(Default)]
 pub(crate) struct Unwritten {
@@ -51,12 +54,14 @@ impl Log {
         self.unwritten.is_blocked
     }
 
-    /// Whether the directory's queue is this many times as long as producers should make it.
+    /// Whether the log's or the directory's queue is this many times as long as producers should make it.
     pub fn is_congested(&self, times: u64) -> bool {
-        self.writes
-            .owner
-            .get()
-            .is_some_and(|(directory, _)| directory.queued_bytes() > times * directory.congested_bytes)
+        self.unwritten.rolls.len() as u64 > times * QUEUED_ROLLS_MAX
+            || self
+                .writes
+                .owner
+                .get()
+                .is_some_and(|(directory, _)| directory.queued_bytes() > times * directory.congested_bytes)
     }
 
     /// Whether the files of a new segment, or the end of its predecessor's, are still queued.

@@ -169,6 +169,9 @@ impl WriteQueue {
             state.reached = write.end_offset().or(state.reached);
             drop(state);
             directory.on_written(bytes);
+            if matches!(write, Write::CreateSegment(_)) {
+                directory.created_segments.fetch_add(1, Ordering::Relaxed);
+            }
         }
         Ok(())
     }

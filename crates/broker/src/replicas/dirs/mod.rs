@@ -175,7 +175,7 @@ impl LogDirs {
         Some(self.writes(self.index_of(path)?))
     }
 
-    /// How long the oldest unfinished write of a directory has waited; 0 if there is none.
+    /// How long the oldest unfinished write of a directory has waited, less an allowance for rolls; 0 if there is none.
     pub fn write_delay_ms(&self, index: usize, now: Now) -> i64 {
         self.queues[index].delay_ms(now)
     }

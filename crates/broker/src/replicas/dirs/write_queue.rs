@@ -12,6 +12,8 @@ use crate::effect::WriteId;
 
 /// A failed write is repeated after this time. It may have failed for lack of space or of file descriptors.
 const RETRY_MS: i64 = 250;
+/// A healthy disk may need this long for a roll. Producers decide how many there are, so that time is no delay of the disk.
+const ROLL_MS: i64 = 10;
 
 /// The writes of one log directory.
 pub(super) struct DirectoryQueue {
@@ -22,8 +24,8 @@ pub(super) struct DirectoryQueue {
 }
 
 struct QueueState {
-    /// The start time of each running work, by its number.
-    running: BTreeMap<u64, i64>,
+    /// Each running work by its number, with its start time and the directory's created segments at that time.
+    running: BTreeMap<u64, (i64, u64)>,
     next: u64,
     measurement: Measurement,
     retry_ms: i64,
@@ -60,7 +62,12 @@ impl DirectoryQueue {
     }
 
     pub fn delay_ms(&self, now: Now) -> i64 {
-        self.state.lock().running.first_key_value().map_or(0, |(_, began_ms)| now.mono_ms - began_ms)
+        self.state.lock().running.values().next().map_or(0, |start| now.mono_ms - self.began_ms(*start)).max(0)
+    }
+
+    /// Moves a work's start forward by the allowance for the rolls since then.
+    fn began_ms(&self, (at_ms, segments): (i64, u64)) -> i64 {
+        at_ms + (self.writes.created_segments() - segments) as i64 * ROLL_MS
     }
 
     pub fn is_busy(&self) -> bool {
@@ -84,7 +91,7 @@ impl DirectoryQueue {
             return None;
         }
         state.next += 1;
-        state.running.insert(number, now.mono_ms);
+        state.running.insert(number, (now.mono_ms, self.writes.created_segments()));
         if measures {
             state.measurement = Measurement::Running(number);
         }
@@ -95,7 +102,7 @@ impl DirectoryQueue {
     #[inline]
     pub fn end(&self, number: u64) -> (i64, bool) {
         let mut state = self.state.lock();
-        let began_ms = state.running.remove(&number).expect("the work was running");
+        let began_ms = self.began_ms(state.running.remove(&number).expect("the work was running"));
         let measures = state.measurement == Measurement::Running(number);
         if measures {
             state.measurement = Measurement::Done;
@@ -107,5 +114,24 @@ impl DirectoryQueue {
         let mut state = self.state.lock();
         state.retry_ms = state.retry_ms.min(now.mono_ms + RETRY_MS);
         self.due_ms.fetch_min(state.retry_ms, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{at, key};
+
+    #[test]
+    fn the_time_of_finished_rolls_is_no_delay_of_the_disk() {
+        let disk = Arc::new(storage::mem::MemDisk::default());
+        let mut log = storage::Log::create(disk.clone(), "/a/t-0".as_ref(), None, Default::default(), at(0)).unwrap();
+        let queue = DirectoryQueue::new(DirectoryWrites::new(&storage::Backlog::new(disk, &[]), "/a".as_ref(), 0));
+        log.defer_writes(queue.writes(), key(0));
+        (1..=10).for_each(|offset| log.roll(protocol::Offset(offset), at(0)).unwrap());
+        let (_, work) = queue.poll(0, at(0)).unwrap();
+        assert_eq!(queue.delay_ms(at(80)), 80);
+        work.run();
+        assert_eq!([80, 2_000].map(|ms| queue.delay_ms(at(ms))), [0, 1_900]);
     }
 }

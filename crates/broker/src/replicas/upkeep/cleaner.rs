@@ -17,6 +17,8 @@ use crate::status::CleanerStatus;
 /// failure.
 const BACKOFF_MAX_MS: i64 = 600_000;
 const BACKOFF_MIN_MS: i64 = 1_000;
+/// A log that has waited this much longer for its pass comes first, whatever the dirty ratios.
+const AGEING_MS: f64 = 300_000.0;
 
 /// Identifies one pass of the cleaner over a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +41,8 @@ pub(in crate::replicas) struct Cleaner {
     resting: BTreeMap<PartitionKey, Backoff>,
     /// Logs that another replica's rebuild reads, each with the time at which its compaction may continue.
     held: BTreeMap<PartitionKey, i64>,
+    /// The time since which each log has been waiting for a pass.
+    due_since_ms: BTreeMap<PartitionKey, i64>,
     next: u64,
     threads: usize,
     backoff_ms: i64,
@@ -53,6 +57,7 @@ impl Cleaner {
             running: BTreeMap::new(),
             resting: BTreeMap::new(),
             held: BTreeMap::new(),
+            due_since_ms: BTreeMap::new(),
             next: 0,
             threads: if is_enabled { config.log_cleaner_threads.max(0) as usize } else { 0 },
             backoff_ms: config.log_cleaner_backoff_ms.max(1),
@@ -154,6 +159,8 @@ impl Cleaner {
         }
     }
 
+    // DIFFERS: Kafka's cleaner always takes the log with the highest dirty ratio, so busy topics can keep it from the others. In Zwirn
+    // a log's priority grows while it waits.
     fn dirtiest_log(
         &mut self,
         table: &mut ReplicaTable,
@@ -163,7 +170,8 @@ impl Cleaner {
         self.resting.retain(|key, _| table.contains(*key));
         self.held.retain(|_, until_ms| world.now.mono_ms < *until_ms);
         let mut dirtiest: Option<(PartitionKey, Cleanable)> = None;
-        let mut ratio_max: f64 = 0.0;
+        let (mut ratio_max, mut priority_max) = (0.0_f64, -1.0);
+        let waiting = std::mem::take(&mut self.due_since_ms);
         for (key, replica) in table.iter_mut() {
             let is_free = !replica.partition.log().is_being_cleaned();
             if !replica.topic_config().cleanup_policy.compact || !is_free || rollback.holds(key.topic_id) {
@@ -177,8 +185,11 @@ impl Cleaner {
             let stable = replica.partition.last_stable_offset();
             let Some(found) = replica.partition.log_mut().cleanable(stable, world.now)? else { continue };
             ratio_max = ratio_max.max(found.ratio);
-            if found.is_due && dirtiest.as_ref().is_none_or(|(_, most)| found.ratio > most.ratio) {
-                dirtiest = Some((*key, found));
+            let since_ms = waiting.get(key).copied().unwrap_or(world.now.mono_ms);
+            self.due_since_ms.extend(found.is_due.then_some((*key, since_ms)));
+            let priority = found.ratio + (world.now.mono_ms - since_ms) as f64 / AGEING_MS;
+            if found.is_due && priority > priority_max {
+                (dirtiest, priority_max) = (Some((*key, found)), priority);
             }
         }
         self.status.dirty_percent_max = (ratio_max * 100.0) as u32;
@@ -193,6 +204,7 @@ impl Cleaner {
         world: &World<'_>,
     ) -> (CleanId, Box<CleanWork>) {
         let key = replica.partition.key;
+        self.due_since_ms.remove(&key);
         what.keeps_tombstones = has_lagging_replica(key, world);
         let threads = self.threads.max(1);
         let limits = CleanLimits {
@@ -261,7 +273,26 @@ fn has_lagging_replica(key: PartitionKey, world: &World<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replicas::tests::{append, at, config, key, table};
+    use crate::replicas::tests::{append, at, config, key, table, world};
+
+    #[test]
+    fn a_log_that_has_waited_passes_one_that_is_always_as_dirty() {
+        let (config, image) = (config("log.cleanup.policy=compact"), Default::default());
+        let (mut cleaner, mut table) = (Cleaner::new(&config, at(0)), table(&config, &[&[1], &[1]]));
+        for partition in [0, 1] {
+            let log = append(&mut table, partition).partition.log_mut();
+            log.roll(log.end_offset(), at(0)).unwrap();
+        }
+        let order = [0, 1, 2].map(|ms| {
+            let (id, _) =
+                cleaner.next_pass(&mut table, &Default::default(), &world(&image, &config, ms)).unwrap().unwrap();
+            let key = cleaner.running[&id].key;
+            table.partition_mut(key).unwrap().log_mut().cancel_cleaning();
+            cleaner.end_pass(id, at(ms));
+            key.partition
+        });
+        assert_eq!(order, [0, 1, 0]);
+    }
 
     #[test]
     fn a_failed_log_is_paused_for_a_time_that_doubles_up_to_a_limit() {
