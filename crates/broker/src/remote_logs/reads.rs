@@ -245,6 +245,8 @@ impl Reads {
             JobResult::Records(Ok(records)) => records,
             _ => return,
         };
+        // The store has delivered these bytes, even if their fetch is over.
+        self.quota.record(records.bytes.len() as f64, world.now.mono_ms);
         let Some(read) = read else { return };
         let RemoteQuery::Records { query, .. } = read.request.query else {
             unreachable!("a job returns the result of its kind")
@@ -256,9 +258,6 @@ impl Reads {
         };
         entry.read_failure = None;
         let (log, next) = (partition.log(), records.headers.last().map_or(query.offset, |last| last.next_offset()));
-        if is_wanted {
-            self.quota.record(records.bytes.len() as f64, world.now.mono_ms);
-        }
         if is_wanted
             && self.waiting_fetches == 0
             && self.running.len() * 2 < world.config.remote_log_reader_threads as usize

@@ -87,6 +87,8 @@ pub(super) struct Steps {
     throttled_until_ms: Option<i64>,
     /// Only the deletion of a topic lets its objects go. An id that the metadata merely lack may be that of a new or a lost topic.
     deleted_topics: BTreeSet<Uuid>,
+    /// The same topics, oldest first.
+    deletion_order: VecDeque<Uuid>,
     /// A deleted partition's leader goes first. The leader of its metadata looks for what remains at these times.
     sweeps: VecDeque<(i64, PartitionKey)>,
     /// The controller's wall clock minus this broker's monotonic one, as of the latest metadata.
@@ -112,6 +114,7 @@ impl Steps {
             quota: Rate::over_elapsed(Window::new(samples, seconds)),
             throttled_until_ms: None,
             deleted_topics: BTreeSet::new(),
+            deletion_order: VecDeque::new(),
             sweeps: VecDeque::new(),
             controller_clock_ms: None,
             planted,
@@ -136,10 +139,10 @@ impl Steps {
     }
 
     pub fn on_topic_deleted(&mut self, key: PartitionKey, world: &World<'_>) {
-        if self.deleted_topics.len() >= DELETED_TOPICS_MAX {
-            self.deleted_topics.pop_first();
+        self.deletion_order.extend(self.deleted_topics.insert(key.topic_id).then_some(key.topic_id));
+        if let Some(oldest) = self.deletion_order.pop_front_if(|_| self.deleted_topics.len() > DELETED_TOPICS_MAX) {
+            self.deleted_topics.remove(&oldest);
         }
-        self.deleted_topics.insert(key.topic_id);
         self.sweep_later(key, world);
     }
 
