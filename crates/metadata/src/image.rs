@@ -168,6 +168,8 @@ pub struct MetadataImage {
     /// The topics' names that contain a period, each behind its form with underscores.
     pub dotted_names: BTreeSet<(String, String)>,
     pub configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
+    /// The approximate size of the groups' settings in a snapshot, which repeats a group's id for each key.
+    pub group_config_bytes: usize,
     pub quotas: BTreeMap<QuotaEntity, BTreeMap<String, f64>>,
     pub producer_ids_next: i64,
     pub producer_ids_owner: (NodeId, i64),
@@ -612,13 +614,14 @@ impl MetadataImage {
     fn set_config(&mut self, r: &ConfigRecord<'_>, delta: &mut MetadataDelta) {
         let resource = ConfigResource { kind: r.resource_type, name: owned(&r.resource_name) };
         let entries = self.configs.entry(resource.clone()).or_default();
-        match &r.value {
-            Some(value) => {
-                entries.insert(owned(&r.name), owned(value));
-            }
-            None => {
-                entries.remove(r.name.as_ref());
-            }
+        let old = match &r.value {
+            Some(value) => entries.insert(owned(&r.name), owned(value)),
+            None => entries.remove(r.name.as_ref()),
+        };
+        if resource.kind == protocol::enums::config_resource_type::GROUP {
+            let bytes =
+                |value: Option<&str>| value.map_or(0, |value| 64 + resource.name.len() + r.name.len() + value.len());
+            self.group_config_bytes = self.group_config_bytes + bytes(r.value.as_deref()) - bytes(old.as_deref());
         }
         if entries.is_empty() {
             self.configs.remove(&resource);

@@ -50,7 +50,7 @@ impl MetadataImage {
         records.extend(self.scram.values().cloned().map(MetadataRecord::UserScramCredential));
         records.extend(self.tokens.values().cloned().map(MetadataRecord::DelegationToken));
         let level = self.metadata_version();
-        records.iter().map(|r| r.encode(crate::controller::record_version(r, level))).collect()
+        records.into_iter().map(|r| r.encode(crate::controller::record_version(&r, level))).collect()
     }
 
     /// metadata.version comes first, because it determines the versions of all other records.

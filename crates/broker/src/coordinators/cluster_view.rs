@@ -100,7 +100,7 @@ impl ClusterView for World<'_> {
 pub(crate) fn group_setting<'a>(world: &World<'a>, group: &str) -> impl Fn(&str, i64, i64, i64) -> i64 + use<'a> {
     let own = world.image.configs.get(&ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() });
     move |name, min, max, default| {
-        let own = own.and_then(|own| own.get(name)).and_then(|value| value.parse::<i64>().ok());
+        let own = own.and_then(|own| own.get(name)).and_then(|value| value.trim().parse::<i64>().ok());
         own.map_or(default, |v| v.max(min).min(max))
     }
 }

@@ -15,7 +15,7 @@ use protocol::codec::{Message, encode_all};
 use protocol::header::decode_response;
 use protocol::messages::*;
 use protocol::wire::Writer;
-use security::acl::{Operation, ResourceType};
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use crate::authorization::{Rights, config_resource};
 use crate::gateway::{Context, Head, ListSlice, ReplyTo};
@@ -30,7 +30,7 @@ const VALUE_BYTES_PER_WEIGHT: usize = 128;
 macro_rules! describe_resource {
     ($resource:ident, $rights:expr, $world:expr) => {{
         let (kind, name) = ($resource.resource_type, &$resource.resource_name);
-        let new = weight_of($resource.configs.iter().map(|config| config.value.as_deref()));
+        let new = weight_of(name, $resource.configs.iter().map(|config| config.value.as_deref()));
         ((kind, name.clone()), new + stored_weight(kind, name, $rights, $world))
     }};
 }
@@ -68,13 +68,13 @@ impl Parts {
         let unsent = match cx.reply.key {
             ApiKey::CreateTopics => {
                 let mut request: CreateTopicsRequest<'_> = cx.decode(body).ok()?;
-                let new = request.topics.iter().map(|topic| requested_partitions(topic, world.config));
-                if new.sum::<usize>() > RECORDS_MAX_PER_OPERATION || Command::is_in(&request.unknown_tags) {
+                if has_too_many_partitions(&request, &rights, world) || Command::is_in(&request.unknown_tags) {
                     return None;
                 }
                 divide!(request.topics, |t| (
                     t.name.clone(),
-                    requested_partitions(t, world.config) + weight_of(t.configs.iter().map(|c| c.value.as_deref()))
+                    requested_partitions(t, world.config)
+                        + weight_of(&t.name, t.configs.iter().map(|c| c.value.as_deref()))
                 ))
             }
             ApiKey::CreatePartitions => {
@@ -165,8 +165,17 @@ fn around_results(to: ReplyTo, throttle_ms: i32, count: usize) -> (Vec<u8>, &'st
     (start.finish_inline().expect("the results came in frames"), no_tags)
 }
 
-fn weight_of<'a>(values: impl Iterator<Item = Option<&'a str>>) -> usize {
-    values.map(|value| 1 + value.map_or(0, str::len) / VALUE_BYTES_PER_WEIGHT).sum()
+/// The controller drops the denied topics before it counts.
+fn has_too_many_partitions(request: &CreateTopicsRequest<'_>, rights: &Rights<'_>, world: &World<'_>) -> bool {
+    let may_create = |kind, name: &str| rights.may_quietly(Operation::Create, kind, name);
+    let is_open = may_create(ResourceType::Cluster, CLUSTER_NAME);
+    let allowed = request.topics.iter().filter(|topic| is_open || may_create(ResourceType::Topic, &topic.name));
+    allowed.map(|topic| requested_partitions(topic, world.config)).sum::<usize>() > RECORDS_MAX_PER_OPERATION
+}
+
+/// Each setting's record repeats the resource's `name`.
+fn weight_of<'a>(name: &str, values: impl Iterator<Item = Option<&'a str>>) -> usize {
+    values.map(|value| 1 + (name.len() + value.map_or(0, str::len)) / VALUE_BYTES_PER_WEIGHT).sum()
 }
 
 /// The controller validates all settings of a resource whenever one changes.
@@ -174,7 +183,7 @@ fn stored_weight(kind: i8, name: &str, rights: &Rights<'_>, world: &World<'_>) -
     let may_alter =
         config_resource(kind, name).is_some_and(|(of, name)| rights.may_quietly(Operation::AlterConfigs, of, name));
     let stored = world.image.configs.get(&ConfigResource { kind, name: name.to_owned() }).filter(|_| may_alter);
-    stored.into_iter().flatten().take(PART_WEIGHT).map(|(_, value)| value.len() / VALUE_BYTES_PER_WEIGHT).sum()
+    weight_of(name, stored.into_iter().flatten().take(PART_WEIGHT).map(|(_, value)| Some(value.as_str())))
 }
 
 /// Returns at least two groups. Items with the same identity share one, because the controller refuses all of them.

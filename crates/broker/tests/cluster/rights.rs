@@ -217,6 +217,26 @@ fn the_parts_of_a_large_deletion_do_not_reveal_a_hidden_topic() {
 }
 
 #[test]
+fn a_denied_topic_does_not_keep_a_large_creation_whole() {
+    let mut cluster = unlocked(1);
+    for acl in [closing("denied"), denying(Operation::Create, ResourceType::Cluster, "kafka-cluster")] {
+        cluster.ask(1, ApiKey::CreateAcls, 3, &acl);
+    }
+    let topic = |(name, num_partitions): (&'static str, i32)| CreatableTopic {
+        name: name.into(),
+        num_partitions,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    let topics = [("denied", 10_001), ("allowed", 1)].map(topic).into();
+    let bytes = cluster.ask(1, ApiKey::CreateTopics, 7, &CreateTopicsRequest { topics, ..Default::default() });
+    let (_, response) = decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes");
+    // The denied topics come last in each part.
+    let codes = Vec::from_iter(response.topics.iter().map(|topic| ErrorCode::from_i16(topic.error_code)));
+    assert_eq!(codes, [ErrorCode::TopicAuthorizationFailed, ErrorCode::None]);
+}
+
+#[test]
 fn no_combination_of_names_and_ids_deletes_a_denied_topic() {
     let mut cluster = unlocked(1);
     for acl in [closing("t"), denying(Operation::Delete, ResourceType::Cluster, "kafka-cluster")] {

@@ -10,6 +10,7 @@ use protocol::messages::create_topics_response::CreatableTopicConfigs;
 use protocol::messages::*;
 
 use super::activation::config_record;
+use super::config_limits::{check_group_growth, check_new_values};
 use super::topics::validate_topic_name;
 use super::{
     ApiError, Controller, ControllerResult, MIN_INSYNC_REPLICAS, RECORDS_MAX_PER_OPERATION, Record, outcome, own,
@@ -198,6 +199,9 @@ impl Controller {
         forwarded: bool,
     ) -> Result<(), ApiError> {
         let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRequest, why));
+        if target.kind != TOPIC {
+            check_new_values(target.kind, after, self.image.configs.get(target))?;
+        }
         match target.kind {
             TOPIC if target.name.is_empty() => invalid("Default topic resources are not allowed."),
             TOPIC => {
@@ -225,6 +229,7 @@ impl Controller {
             },
             GROUP if target.name.is_empty() => invalid("Default group resources are not allowed."),
             GROUP => {
+                check_group_growth(target, after, &self.image)?;
                 let checked = config::validate_group_configs(after, self.dynamic_configs(), &self.settings.node);
                 checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
             }
@@ -309,6 +314,7 @@ impl Controller {
                 format!("The records of {topic} have no keys, so compaction would delete the index of remote storage.");
             return Err(ApiError::new(ErrorCode::InvalidConfig, why));
         }
+        check_new_values(TOPIC, configs, before)?;
         let checked = config::validate_topic_configs(configs, before, self.dynamic_configs(), &self.settings.node);
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
     }

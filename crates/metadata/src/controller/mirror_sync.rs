@@ -53,6 +53,7 @@ impl MirrorChange<'_> {
         let added =
             usize::try_from(source.partitions.saturating_sub(count)).unwrap_or(0).min(RECORDS_MAX_PER_OPERATION);
         if added > 0 {
+            super::topics::check_partition_count(&source.name, count as usize + added).map_err(reason)?;
             let factor = factor.unwrap_or_else(|| self.default_factor(source));
             let epoch = source.leader_epoch.clamp(LeaderEpoch::ZERO, EPOCH_MAX) + EPOCH_LEAD;
             for (number, replicas) in (count..).zip(self.controller.place(added, factor.into())?) {

@@ -15,6 +15,7 @@ mod alter_partition;
 mod brokers;
 mod capacity;
 mod completeness;
+mod config_limits;
 mod configs;
 mod create_topics;
 mod diagnosis;

@@ -182,6 +182,7 @@ impl Controller {
             return Err(ApiError::new(ErrorCode::PolicyViolation, why));
         }
         self.refuse_during_restore()?;
+        super::topics::check_partition_count(&topic.name, count)?;
         let additional = count - existing;
         let factor = topic.partitions.values().next().map_or(1, |p| p.replicas.len());
         let assignments = match &wanted.assignments {

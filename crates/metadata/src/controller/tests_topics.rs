@@ -193,3 +193,22 @@ fn a_tiered_topic_loses_its_remote_records_only_on_request() {
         assert_eq!(cluster.alter_config(true, resource, change), expected, "{change:?}");
     }
 }
+
+#[test]
+fn each_partition_has_a_directory_name_that_fits() {
+    for (len, count) in [(249, 100_000), (249, 100_001), (248, 1_000_000), (248, 1_000_001), (1, i32::MAX as usize)] {
+        let name = "t".repeat(len);
+        let fits = format!("{name}-{}", count - 1).len() <= 255;
+        assert_eq!(super::topics::check_partition_count(&name, count).is_ok(), fits, "{len} and {count}");
+    }
+}
+
+#[test]
+fn only_the_lists_of_throttled_replicas_may_be_long() {
+    let mut cluster = Cluster::new(settings());
+    cluster.register(&Cluster::registration(NodeId(1), 1, -1)).unwrap();
+    cluster.heartbeat(NodeId(1), |_| {});
+    assert_eq!(cluster.create("t", 1, 1, &[("min.insync.replicas", &format!("{:300}", 1))]), ErrorCode::InvalidConfig);
+    let list = Vec::from_iter((0..300).map(|number| format!("{number}:1"))).join(",");
+    assert_eq!(cluster.create("t", 1, 1, &[("leader.replication.throttled.replicas", &list)]), ErrorCode::None);
+}

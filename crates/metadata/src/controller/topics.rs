@@ -15,6 +15,15 @@ pub(super) const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 /// A partition's directory name is the topic name, `-` and the partition number, and must fit in 255 bytes.
 const NAME_BYTES_MAX: usize = 249;
 
+// DIFFERS: Kafka lets a topic grow until a partition's directory name exceeds 255 bytes, and that log directory then fails. Zwirn refuses
+// such partitions.
+pub(super) fn check_partition_count(name: &str, count: usize) -> Result<(), ApiError> {
+    let digits = (NAME_BYTES_MAX + 5).saturating_sub(name.len());
+    let max = 10_usize.saturating_pow(digits as u32);
+    let why = || format!("A topic whose name has {} characters can have at most {max} partitions.", name.len());
+    if count <= max { Ok(()) } else { Err(ApiError::new(ErrorCode::InvalidPartitions, why())) }
+}
+
 /// `Topic.validate`.
 pub(super) fn validate_topic_name(name: &str) -> Result<(), ApiError> {
     match topic_name_error(name) {

@@ -392,6 +392,13 @@ impl Replicas {
                 self.delete_log(log, Deletion::Reassigned, 0, world)
             }
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
+            // A controller of Apache Kafka can assign such a partition, and some file systems allow only shorter names.
+            Err(error) if error.error.kind() == std::io::ErrorKind::InvalidFilename => {
+                tracing::error!(%error, "the replica stays offline, because the file system refuses its name; delete its topic");
+                if is_wanted {
+                    return self.table.set_offline(key);
+                }
+            }
             Err(error) => {
                 if is_wanted && is_full(&error.error) {
                     self.table.set_without_space(key);

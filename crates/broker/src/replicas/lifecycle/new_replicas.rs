@@ -43,6 +43,7 @@ pub(in crate::replicas) struct NewReplicas {
 
 /// The own settings of the topic that was configured last, and what results from them.
 struct CachedConfig {
+    topic: String,
     own: Option<BTreeMap<String, String>>,
     /// Another topic with these settings gets the same result. The brokers' own topics have exceptions.
     is_shared: bool,
@@ -257,14 +258,22 @@ impl NewReplicas {
 
     /// Caches the last configuration, because partitions that arrive or change together usually have the same.
     pub fn config_of(&mut self, topic: &str, partition: i32, world: &World<'_>) -> (Arc<TopicConfig>, ThrottleState) {
-        let (own, is_shared) = (world.image.topic_configs(topic), !metadata::is_system_topic(topic));
-        self.config.take_if(|last| last.own.as_ref() != own || !(is_shared && last.is_shared));
-        let last = self.config.get_or_insert_with(|| CachedConfig {
-            own: own.cloned(),
-            is_shared,
-            config: Arc::new(settings::topic_config(world.image, world.config, topic)),
-            throttled: ThrottledPartitions::of(own, world.config.node_id),
-        });
+        if self.config.as_ref().is_none_or(|last| last.topic != topic) {
+            let (own, is_shared) = (world.image.topic_configs(topic), !metadata::is_system_topic(topic));
+            self.config = Some(match self.config.take() {
+                Some(last) if last.own.as_ref() == own && is_shared && last.is_shared => {
+                    CachedConfig { topic: topic.to_owned(), ..last }
+                }
+                _ => CachedConfig {
+                    topic: topic.to_owned(),
+                    own: own.cloned(),
+                    is_shared,
+                    config: Arc::new(settings::topic_config(world.image, world.config, topic)),
+                    throttled: ThrottledPartitions::of(own, world.config.node_id),
+                },
+            });
+        }
+        let last = self.config.as_ref().expect("it was just set");
         (last.config.clone(), last.throttled.state_of(partition))
     }
 
