@@ -57,6 +57,8 @@ pub struct Endpoint {
     /// a probe would wait in the kernel's backlog for all earlier handshakes.
     handshakes: AddressQueue<Token, Token>,
     token_last: usize,
+    /// The time from which the last accepted connection counts as idle.
+    arrival_ms: i64,
     wire: Vec<u8>,
     settings: HttpSettings,
     handoffs: HandoffSink,
@@ -90,6 +92,7 @@ impl Endpoint {
             buffered_bytes: 0,
             handshakes: AddressQueue::default(),
             token_last: LISTENERS.0,
+            arrival_ms: i64::MIN,
             wire: vec![0; WIRE_BYTES],
             settings,
             handoffs,
@@ -209,7 +212,11 @@ impl Endpoint {
         self.token_last += 1;
         let token = Token(self.token_last);
         if socket.set_nodelay(true).and_then(|()| self.poll.registry().register(&mut socket, token, BOTH)).is_ok() {
-            self.insert(token, Connection::new(Transport::new(socket, session), peer, clock::mono_ms()));
+            let mut connection = Connection::new(Transport::new(socket, session), peer, clock::mono_ms());
+            // The kernel measures silence in coarse ticks, which must not make a connection older than those before it.
+            self.arrival_ms = self.arrival_ms.max(connection.progress_ms);
+            connection.progress_ms = self.arrival_ms;
+            self.insert(token, connection);
             self.on_event(token);
         }
     }
