@@ -96,6 +96,11 @@ impl GroupShard {
         matches!(self.cx.writes_of(id).next_back(), Some((_, OnCommit::DeleteGroup { .. })))
     }
 
+    /// Nobody joins meanwhile. The group's new records would lack the earlier ones, or outlive the group, and Kafka could not load them.
+    pub(super) fn has_uncommitted_deletion(&self, id: &str) -> bool {
+        self.cx.writes_of(id).any(|(_, write)| matches!(write, OnCommit::DeleteGroup { .. }))
+    }
+
     /// Whether the group does not exist, and no uncommitted write could change that.
     pub fn lacks_group(&self, id: &str) -> bool {
         !self.has_group(id) && self.cx.writes_of(id).next().is_none()

@@ -26,6 +26,14 @@ impl GroupShard {
         token: Token,
         now: Now,
     ) {
+        if self.has_uncommitted_deletion(&request.group_id) {
+            return classic::refuse_join(
+                token,
+                ErrorCode::CoordinatorNotAvailable,
+                request.member_id.to_string(),
+                &mut self.cx,
+            );
+        }
         let metadata_bytes: usize = request.protocols.iter().map(|p| 8 + p.name.len() + p.metadata.len()).sum();
         let name_bytes = request.member_id.len()
             + request.protocol_type.len()
@@ -46,7 +54,8 @@ impl GroupShard {
         };
         if let Err((code, member_id)) = joined {
             classic::refuse_join(token, code, member_id, &mut self.cx);
-            if self.offsets.of_group(&request.group_id).next().is_some() {
+            if self.offsets.of_group(&request.group_id).next().is_some() || self.offsets.has_pending(&request.group_id)
+            {
                 self.ensure_group(&request.group_id, now);
             }
         }
@@ -150,6 +159,9 @@ impl GroupShard {
     ) -> Result<ConsumerGroupHeartbeatResponse<'static>, Refusal> {
         let id = request.group_id.as_ref();
         let (joins, leaves) = (request.member_epoch == 0, request.member_epoch < 0);
+        if joins && self.has_uncommitted_deletion(id) {
+            return Err(ErrorCode::CoordinatorNotAvailable.into());
+        }
         let not_found = |message: String| refuse(ErrorCode::GroupIdNotFound, message);
         let classic = match self.groups.get_mut(id) {
             Some(Group::Consumer(group)) if leaves => {

@@ -22,7 +22,8 @@ impl GroupShard {
     fn share_group(&mut self, id: &str, creates: bool) -> Result<(&mut ShareGroup, &mut Context), Refusal> {
         if creates && !self.groups.contains_key(id) {
             // Offsets belong to a classic group, and Kafka cannot load a share group that follows them.
-            if self.offsets.has_pending(id) || offsets::uncommitted_of(id, &self.cx).next().is_some() {
+            let has_offsets = self.offsets.of_group(id).next().is_some() || self.offsets.has_pending(id);
+            if has_offsets || offsets::uncommitted_of(id, &self.cx).next().is_some() {
                 return refuse(ErrorCode::GroupIdNotFound, format!("Group {id} is not a share group."));
             }
             self.groups.insert(id.to_owned(), Group::Share(ShareGroup::new(id)));

@@ -10,7 +10,7 @@ use protocol::time::Now;
 use super::GroupShard;
 use crate::cluster::ClusterView;
 use crate::consumer::{Refusal, refuse};
-use crate::context::{OnCommit, Response};
+use crate::context::Response;
 use crate::group::Group;
 use crate::kind::GroupKind;
 use crate::machine::Token;
@@ -61,8 +61,7 @@ impl GroupShard {
         now: Now,
     ) -> Result<StreamsGroupHeartbeatResponse<'static>, Refusal> {
         let (id, epoch) = (heartbeat.request.group_id.as_ref(), heartbeat.request.member_epoch);
-        // The log has lost the topology of a group whose deletion is written. The member joins again afterwards.
-        if epoch == 0 && self.cx.writes_of(id).any(|(_, write)| matches!(write, OnCommit::DeleteGroup { .. })) {
+        if epoch == 0 && self.has_uncommitted_deletion(id) {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }
         let not_found = |message: String| refuse(ErrorCode::GroupIdNotFound, message);

@@ -606,3 +606,21 @@ fn an_upgrade_keeps_only_partitions_that_exist() {
     let members = h.shard.describe_consumer("g", &h.cluster).unwrap().members;
     assert_eq!(members.iter().flat_map(|m| &m.assignment.topic_partitions).flat_map(|t| &t.partitions).count(), 2);
 }
+
+#[test]
+fn nobody_joins_a_group_whose_deletion_is_not_committed() {
+    let mut h = harness();
+    let heartbeat = |h: &mut Harness, epoch, token| {
+        let request = Client { epoch, ..Client::new("a", &["t"]) }.request();
+        h.shard.consumer_heartbeat(&request, 1, ClientInfo::default(), &h.cluster, Token(token), h.now);
+    };
+    [0, -1].into_iter().for_each(|epoch| heartbeat(&mut h, epoch, 900));
+    h.settle();
+    h.shard.delete("g", &h.cluster, Token(901));
+    heartbeat(&mut h, 0, 902);
+    let (token, refusal) = (h.join("", None), ErrorCode::CoordinatorNotAvailable as i16);
+    assert_eq!(h.joined(token).error_code, refusal);
+    assert!(matches!(h.answer(Token(902)), Some(Response::ConsumerHeartbeat(it)) if it.error_code == refusal));
+    h.fail_over();
+    assert!(h.shard.group("g").is_none());
+}

@@ -18,7 +18,8 @@ impl OffsetReset {
             "latest" => Some(OffsetReset::Latest),
             _ => {
                 let ms = parse_duration_ms(text.strip_prefix("by_duration:")?)?;
-                (ms >= 0).then_some(OffsetReset::ByDuration { ms })
+                // Less than a millisecond can be negative too.
+                (ms > 0 || ms == 0 && !text.contains('-')).then_some(OffsetReset::ByDuration { ms })
             }
         }
     }
@@ -60,7 +61,7 @@ pub fn parse_duration_ms(text: &str) -> Option<i64> {
 fn seconds_ms(text: &str) -> Option<i64> {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
     let negative = whole.starts_with('-');
-    let seconds: i64 = if matches!(whole, "" | "-" | "+") { 0 } else { whole.parse().ok()? };
+    let seconds: i64 = whole.parse().ok()?;
     if fraction.len() > 9 || !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -85,7 +86,7 @@ mod tests {
         ] {
             assert_eq!(parse_duration_ms(text), Some(ms), "{text}");
         }
-        for wrong in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1S1M", "PTxS"] {
+        for wrong in ["", "P", "PT", "1D", "P1H", "PT1D", "PT1S1M", "PTxS", "PT.5S", "PTS", "PT-S"] {
             assert_eq!(parse_duration_ms(wrong), None, "{wrong}");
         }
     }

@@ -13,6 +13,8 @@ use crate::image::{ConfigResource, MetadataImage};
 
 /// Nodes parse the values of topics and groups often, some of them for each partition.
 const VALUE_BYTES_MAX: usize = 256;
+/// An existing value may always grow to this length.
+const NUMBER_BYTES: usize = 20;
 /// The coordinator creates no group with a longer id.
 const GROUP_ID_BYTES_MAX: usize = 1_024;
 /// Each metadata snapshot pauses the node while it encodes them.
@@ -26,8 +28,8 @@ pub(super) fn check_new_values(kind: i8, after: &Configs, before: Option<&Config
         if matches!(kind, TOPIC | GROUP) && value.len() > VALUE_BYTES_MAX && !key.ends_with(".throttled.replicas") {
             return invalid(format!("the value of {key} is longer than {VALUE_BYTES_MAX} bytes"));
         }
-        // Java trims only ASCII, so a broker of Apache Kafka would not start with such a number. A password may have any character.
-        let is_space = |c: char| c.is_whitespace() && !c.is_ascii();
+        // Java trims other characters than Rust, so Apache Kafka may not start with such a value. A password may have any character.
+        let is_space = |c: char| c.is_whitespace() != (c <= ' ');
         if let Some(space) = value.chars().find(|c| is_space(*c))
             && (kind != BROKER || validate_broker_config(key, &value.replace(is_space, "?")).is_err())
         {
@@ -42,7 +44,10 @@ pub(super) fn check_group_growth(
     after: &Configs,
     image: &MetadataImage,
 ) -> Result<(), ApiError> {
-    if after.keys().all(|key| image.config(group, key).is_some()) {
+    if after
+        .iter()
+        .all(|(key, new)| image.config(group, key).is_some_and(|old| new.len() <= old.len().max(NUMBER_BYTES)))
+    {
         Ok(())
     } else if group.name.len() > GROUP_ID_BYTES_MAX {
         Err(ApiError::new(
