@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
 use protocol::error::ErrorCode;
-use protocol::records::BatchHeader;
+use protocol::records::{BatchHeader, HEADER_LEN};
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{Isolation, Partition, ReadRequest};
 use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
@@ -191,7 +191,8 @@ fn read_latest(
     let end = wanted.end.min(partition.readable_end(isolation));
     let (mut batches, mut total) = (Vec::new(), 0);
     for batch in partition.log().cached_batches(wanted.start).take_while(|batch| batch.base_offset < end) {
-        if total > 0 && total + batch.bytes > bytes_max {
+        // Only its header tells an emptied batch from a message of the old formats.
+        if (total > 0 && total + batch.bytes > bytes_max) || batch.bytes as usize == HEADER_LEN {
             break;
         }
         total += batch.bytes;
@@ -237,7 +238,9 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
     // DIFFERS: with `share.acquire.mode=record_limit`, Kafka counts the offsets that compaction has removed from a batch, so most small
     // fetches get no record. Zwirn skips them.
     let batches = std::mem::take(&mut records.headers).into_iter().flat_map(|(header, runs)| {
-        let (start, bytes, is_aborted) = (at, header.size() as u32, is_aborted(&header));
+        // DIFFERS: Kafka delivers the batches that compaction has emptied, after which its clients get no further records. Zwirn skips them.
+        let is_empty = !header.is_old() && !header.is_control() && header.records_count == 0;
+        let (start, bytes, is_aborted) = (at, header.size() as u32, is_empty || is_aborted(&header));
         at += bytes;
         let last = header.last_offset()..header.next_offset();
         let whole = runs.is_none().then_some(header.base_offset..last.end);

@@ -235,6 +235,22 @@ fn offsets_that_compaction_has_removed_get_no_dead_letters() {
 }
 
 #[test]
+fn a_batch_that_compaction_has_emptied_is_not_delivered() {
+    let (mut cluster, topic) = queue(1, 0, &COMPACTED);
+    let mut batch =
+        BatchBuilder::new(BatchSpec { producer_id: 7, producer_epoch: 0, base_sequence: 0, ..Default::default() });
+    (0..5).for_each(|_| batch.append(cluster.now.wall_ms, Some(b"old"), Some(b"v"), &[]));
+    cluster.produce_batch(1, PartitionKey::new(topic, 0), batch.build(), 1);
+    for key in ["old", "new"] {
+        cluster.run(50);
+        cluster.produce_with(1, topic, Some(key), "v");
+    }
+    cluster.run(2_000);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(5, 5, 1)]);
+}
+
+#[test]
 fn each_small_fetch_gets_a_remaining_record_of_a_thinned_batch() {
     let (mut cluster, topic) = queue(1, 0, &COMPACTED);
     let mut batch = BatchBuilder::new(BatchSpec::default());

@@ -16,7 +16,7 @@ pub struct LogBatch {
     /// Its position in its segment.
     pub at: u32,
     pub bytes: u32,
-    /// It belongs to an aborted transaction, and the group reads only committed records.
+    /// It has no records, or it belongs to an aborted transaction and the group reads only committed records.
     pub is_aborted: bool,
     pub is_marker: bool,
 }

@@ -159,6 +159,14 @@ impl ShareStateShard {
             (Some(state), _) if state_epoch.is_some_and(|epoch| epoch < state.state_epoch) => {
                 Err(ErrorCode::FencedStateEpoch.into())
             }
+            // DIFFERS: Kafka forgets a share partition's epochs with its group, so a late write of a replaced leader makes a new group of
+            // that name skip records. Zwirn accepts such a leader's writes only for a state that it has read.
+            (Some(state), StateRequest::Write(write))
+                if !state.was_read_in(write.leader_epoch)
+                    && cluster.leader_epoch(key.topic, key.partition) > leader_epoch =>
+            {
+                Err(ErrorCode::FencedLeaderEpoch.into())
+            }
             _ if cluster.partition_count(key.topic).is_none_or(|count| key.partition >= count) => {
                 Err(ErrorCode::UnknownTopicOrPartition.into())
             }

@@ -110,6 +110,11 @@ impl PartitionState {
         };
     }
 
+    /// Whether the leader of this epoch is known to have read the state. A read in epoch 0 leaves no record.
+    pub fn was_read_in(&self, epoch: LeaderEpoch) -> bool {
+        self.fencing_epoch == epoch && (epoch > LeaderEpoch::ZERO || self.updates > 0)
+    }
+
     pub fn apply_update(&mut self, update: &Update) {
         if update.leader_epoch != LeaderEpoch::NONE {
             self.leader_epoch = update.leader_epoch;

@@ -313,3 +313,20 @@ fn only_writes_that_leave_more_gaps_need_memory() {
     assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0]);
     assert_eq!(h.shard.growth(&key, &write(0, 0, &[batch(0, 0, 2, 1), batch(100, 100, 2, 1)]), 0), 2 * BATCH_BYTES);
 }
+
+#[test]
+fn a_replaced_leader_does_not_write_to_a_recreated_group() {
+    for epoch in [0, 3] {
+        let (mut h, late) = (Harness::new(), || StateRequest::Write(write(epoch, 100, &[])));
+        h.call(0, initialize(1, 0)).unwrap();
+        h.read(0, epoch);
+        h.call(0, StateRequest::Write(write(epoch, 50, &[]))).unwrap();
+        h.cluster.leader_epoch = Some(LeaderEpoch(epoch + 1));
+        for request in [late(), StateRequest::Delete, initialize(1, 0)] {
+            h.call(0, request).unwrap();
+        }
+        h.fail_over();
+        assert_eq!(h.call(0, late()).err(), Some(ErrorCode::FencedLeaderEpoch));
+        assert_eq!(h.read(0, epoch + 1).0, 0);
+    }
+}
