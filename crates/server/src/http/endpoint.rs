@@ -33,6 +33,8 @@ const SPARE_DESCRIPTORS: usize = 8;
 /// While a client still receives a metrics page of at most this age, others get the same page. Slow readers therefore
 /// hold few pages in memory.
 const METRICS_SHARED_MS: i64 = 2_000;
+/// Two ticks of the kernel's clock take at most this long.
+const SILENCE_ERROR_MS: i64 = 20;
 const TICK_MS: i64 = 500;
 
 /// The endpoint's side of its channels to the node's loop.
@@ -214,7 +216,7 @@ impl Endpoint {
         if socket.set_nodelay(true).and_then(|()| self.poll.registry().register(&mut socket, token, BOTH)).is_ok() {
             let mut connection = Connection::new(Transport::new(socket, session), peer, clock::mono_ms());
             // The kernel measures silence in coarse ticks, which must not make a connection older than those before it.
-            self.arrival_ms = self.arrival_ms.max(connection.progress_ms);
+            self.arrival_ms = self.arrival_ms.clamp(connection.progress_ms, connection.progress_ms + SILENCE_ERROR_MS);
             connection.progress_ms = self.arrival_ms;
             self.insert(token, connection);
             self.on_event(token);
