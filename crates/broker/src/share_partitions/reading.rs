@@ -235,10 +235,10 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
             && latest.is_some_and(|(_, marker)| header.base_offset < *marker)
     };
     let (mut at, end) = (records.plan.at as u32, records.plan.at as u32 + records.plan.len);
-    // DIFFERS: with `share.acquire.mode=record_limit`, Kafka counts the offsets that compaction has removed from a batch, so most small
-    // fetches get no record. Zwirn skips them.
+    // DIFFERS: Kafka delivers the offsets that compaction has removed from a batch, even without any record, and its clients then stall.
+    // Zwirn begins each delivery at a record.
     let batches = std::mem::take(&mut records.headers).into_iter().flat_map(|(header, runs)| {
-        // DIFFERS: Kafka delivers the batches that compaction has emptied, after which its clients get no further records. Zwirn skips them.
+        // A remote read has no runs.
         let is_empty = !header.is_old() && !header.is_control() && header.records_count == 0;
         let (start, bytes, is_aborted) = (at, header.size() as u32, is_empty || is_aborted(&header));
         at += bytes;
@@ -292,7 +292,7 @@ impl SharePartitions {
                     let wanted = OffsetRange::new(offset, state.in_flight().end.saturating_add(limits.max_records));
                     latest = read_latest(key.0, wanted, (reader.isolation, budget.bytes), replicas, world)?;
                     let Some((plan, batches)) = &latest else {
-                        let wanted = (OffsetRange::new(offset, end), limits.is_record_limit);
+                        let wanted = OffsetRange::new(offset, end);
                         self.read_ahead(key, member, wanted, budget.read_ahead, replicas, world);
                         return Ok(ReadProgress::Reading);
                     };
@@ -323,7 +323,7 @@ impl SharePartitions {
         &mut self,
         key: CacheKey,
         member: &Member,
-        (offsets, counts_records): (OffsetRange, bool),
+        offsets: OffsetRange,
         bytes_left: &mut u32,
         replicas: &mut Replicas,
         world: &World<'_>,
@@ -335,8 +335,7 @@ impl SharePartitions {
         let (bytes_max, with_aborted) = (reader.window_bytes, reader.isolation == Isolation::Committed);
         let query =
             RecordQuery { offset: offsets.start, upto: offsets.end, bytes_max, with_aborted, with_bytes: false };
-        let read =
-            |partition: &Partition| ReadQuery::of(partition.log(), query, |read| read.with_headers(counts_records));
+        let read = |partition: &Partition| ReadQuery::of(partition.log(), query, |read| read.with_headers(true));
         let Some(query) = replicas.get(key.0).and_then(|partition| read(&partition)) else { return };
         (reader.is_reading, reader.window, *bytes_left) = (true, None, bytes_left.saturating_sub(bytes_max));
         if reader.overtaken_ms.take().is_none_or(|at_ms| world.now.mono_ms - at_ms > DISK_WAIT_MS) {

@@ -268,6 +268,12 @@ fn each_small_fetch_gets_a_remaining_record_of_a_thinned_batch() {
     let mut consumer = Consumer { is_record_limit: true, max_bytes: 1, ..cluster.share_consumer("a", topic) };
     let acquired = [(); 3].map(|()| cluster.share_fetch(&mut consumer, 1, &[]).acquired);
     assert_eq!(acquired, [[(1, 1, 1)], [(4, 4, 1)], [(6, 6, 1)]]);
+    // Without a strict limit, a delivery has the rest of its batch, and it begins at a record too.
+    for (start, first) in [(0, (1, 4, 1)), (5, (6, 6, 1))] {
+        cluster.set_share_offset(start);
+        let mut consumer = cluster.share_consumer(&format!("from-{start}"), topic);
+        assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [first]);
+    }
 }
 
 #[test]

@@ -145,7 +145,11 @@ impl SharePartition {
     /// An aborted batch ends them.
     fn acquire_new(&mut self, acquisition: &mut Acquisition, offsets: OffsetRange, count: i64, batches: &[LogBatch]) {
         let wanted = offsets.prefix(count);
-        let batches = &batches[..batches.partition_point(|batch| batch.offsets.start < wanted.end)];
+        let (within, later) = batches.split_at(batches.partition_point(|batch| batch.offsets.start < wanted.end));
+        // A thinned batch is sent whole, so its other runs are acquired too.
+        let last_at = within.last().filter(|_| !acquisition.limits.is_record_limit).map(|last| last.at);
+        let runs = later.iter().take_while(|run| Some(run.at) == last_at && run.offsets.start < offsets.end).count();
+        let batches = &batches[..within.len() + runs];
         let batches = &batches[..batches.iter().take_while(|batch| !batch.is_aborted).count()];
         let end = batches.last().map_or(wanted.end, |last| last.offsets.end.min(offsets.end));
         self.in_flight.end = self.in_flight.end.max(end);
@@ -155,7 +159,7 @@ impl SharePartition {
             self.ranges.set(batch, InFlight { batch: Some(batch), ..InFlight::undelivered(RecordState::Available) });
             return self.lock(acquisition, batch.intersection(wanted), batch, 1);
         }
-        for boundary in batches.iter().map(|log_batch| log_batch.offsets.start) {
+        for boundary in batches.chunk_by(|a, b| a.at == b.at).map(|runs| runs[0].offsets.start) {
             let AcquireLimits { batch_size, ranges_max, .. } = acquisition.limits;
             if boundary - batch.start >= batch_size.max(1) && self.ranges.len() + 1 < ranges_max {
                 let part = OffsetRange::new(batch.start, boundary);
