@@ -27,10 +27,11 @@ use crate::{EpochEntry, Log, times};
 pub const COPY_BYTES_MAX: u32 = 16 << 10;
 /// One work returns about this many bytes in memory, where the page cache cannot be relied on to keep them.
 pub(crate) const KEPT_BYTES_MAX: usize = 8 << 20;
-/// One read decompresses this much to find the offsets of thinned batches, which takes about as long as the read itself. Each record
-/// counts [`RECORD_BYTES`] more, so that a read returns a few thousand runs at most.
-const THINNED_BYTES_MAX: usize = 1 << 20;
-const RECORD_BYTES: usize = 256;
+/// One read decompresses this much to find the offsets of thinned batches. Each record and each run counts more, which bounds their
+/// numbers. It suffices for the largest batch of librdkafka's defaults.
+const THINNED_BYTES_MAX: usize = 3 << 20;
+const RECORD_BYTES: usize = 64;
+const RUN_BYTES: usize = 256;
 
 /// A read of a file that belongs to no log, for a thread that may block.
 pub struct ReadWork {
@@ -275,7 +276,10 @@ fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -
         match runs.last_mut() {
             _ if !(first_free..batch.header.next_offset()).contains(&record.offset) => return None,
             Some(run) if run.end == record.offset => run.end += 1,
-            _ => runs.push(record.offset..record.offset + 1),
+            _ => {
+                left = left.checked_sub(RUN_BYTES)?;
+                runs.push(record.offset..record.offset + 1);
+            }
         }
     }
     *bytes_left = left;
@@ -419,5 +423,26 @@ impl Log {
         let mut read = self.cold_search(timestamp);
         read.answer = read.run();
         self.finish_read(read).map(|answer| if let ReadAnswer::Offset(found) = answer { found } else { None })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::records::{BatchBuilder, retain};
+
+    use super::*;
+
+    #[test]
+    fn a_default_batch_has_its_runs_however_it_is_thinned_and_a_denser_one_has_none() {
+        for (count, period, runs) in [(10_000, 2, Some(5_000)), (10_000, 5_000, Some(2)), (40_000, 2, None)] {
+            let (mut builder, mut scratch, mut thinned) =
+                (BatchBuilder::new(Default::default()), Scratch::default(), Vec::new());
+            (0..count).for_each(|_| builder.append(0, Some(b"k"), Some(&[0; 90]), &[]));
+            let (bytes, keep) = (builder.build(), Vec::from_iter((0..count).map(|at| at % period != 0)));
+            let batch = Batch::parse(&bytes).unwrap();
+            retain(&batch.header, batch.records(&mut scratch).unwrap(), &keep, None, &mut thinned).unwrap();
+            let mut bytes_left = THINNED_BYTES_MAX;
+            assert_eq!(remaining_runs(&thinned, &mut scratch, &mut bytes_left).map(|runs| runs.len()), runs);
+        }
     }
 }
