@@ -12,7 +12,7 @@ use crate::effect::WriteId;
 
 /// A failed write is repeated after this time. It may have failed for lack of space or of file descriptors.
 const RETRY_MS: i64 = 250;
-/// A healthy disk may need this long for a roll. Producers decide how many there are, so that time is no delay of the disk.
+/// A healthy disk may need this long for a roll. Producers decide how many there are, so that time does not count towards an evacuation.
 const ROLL_MS: i64 = 10;
 
 /// The writes of one log directory.
@@ -62,12 +62,9 @@ impl DirectoryQueue {
     }
 
     pub fn delay_ms(&self, now: Now) -> i64 {
-        self.state.lock().running.values().next().map_or(0, |start| now.mono_ms - self.began_ms(*start)).max(0)
-    }
-
-    /// Moves a work's start forward by the allowance for the rolls since then.
-    fn began_ms(&self, (at_ms, segments): (i64, u64)) -> i64 {
-        at_ms + (self.writes.created_segments() - segments) as i64 * ROLL_MS
+        let Some(&(began_ms, segments)) = self.state.lock().running.values().next() else { return 0 };
+        let rolls = (self.writes.created_segments() - segments) as i64;
+        (now.mono_ms - began_ms - rolls * ROLL_MS).max(0)
     }
 
     pub fn is_busy(&self) -> bool {
@@ -102,7 +99,7 @@ impl DirectoryQueue {
     #[inline]
     pub fn end(&self, number: u64) -> (i64, bool) {
         let mut state = self.state.lock();
-        let began_ms = self.began_ms(state.running.remove(&number).expect("the work was running"));
+        let (began_ms, _) = state.running.remove(&number).expect("the work was running");
         let measures = state.measurement == Measurement::Running(number);
         if measures {
             state.measurement = Measurement::Done;
@@ -129,9 +126,10 @@ mod tests {
         let queue = DirectoryQueue::new(DirectoryWrites::new(&storage::Backlog::new(disk, &[]), "/a".as_ref(), 0));
         log.defer_writes(queue.writes(), key(0));
         (1..=10).for_each(|offset| log.roll(protocol::Offset(offset), at(0)).unwrap());
-        let (_, work) = queue.poll(0, at(0)).unwrap();
+        let (id, work) = queue.poll(0, at(0)).unwrap();
         assert_eq!(queue.delay_ms(at(80)), 80);
         work.run();
         assert_eq!([80, 2_000].map(|ms| queue.delay_ms(at(ms))), [0, 1_900]);
+        assert_eq!(queue.end(id.number).0, 0, "`why` reports the whole duration");
     }
 }
