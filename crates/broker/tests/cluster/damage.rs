@@ -338,6 +338,51 @@ fn restore_before_tombstone(delete_retention_ms: &'static str) {
 }
 
 #[test]
+fn a_rebuild_that_stalls_while_its_source_compacts_revives_no_key() {
+    for steps in 0..3 {
+        let mut cluster = Cluster::new(3);
+        cluster.run_until_ready();
+        let configs = [
+            ("cleanup.policy", "compact"),
+            ("internal.segment.bytes", "100"),
+            ("min.cleanable.dirty.ratio", "0"),
+            ("min.compaction.lag.ms", "30000"),
+            ("delete.retention.ms", "0"),
+        ];
+        let topic = cluster.create_topic_with(1, "t", 1, 2, &configs);
+        cluster.run(500);
+        let [leader, damaged] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+        for offset in 0..24 {
+            let record = match offset {
+                2 => (Some("k"), Some("deleted")),
+                20 => (Some("k"), None),
+                _ => (Some(&*offset.to_string()), Some("1")),
+            };
+            assert_eq!(cluster.produce_any(leader, PartitionKey::new(topic, 0), record, -1).0, ErrorCode::None);
+            // The cleaner needs a later pass to drop the tombstone.
+            cluster.run(if offset >= 20 { 2_000 } else { 0 });
+        }
+        (2..=20).for_each(|base| remove(&cluster.members[&damaged].disk, &format!("/data/t-0/{base:020}.log")));
+        let step = |cluster: &mut Cluster| {
+            cluster.release_disks();
+            cluster.hang_disk(damaged, "/data/t-0");
+            cluster.run(100);
+            cluster.broker_status(damaged).damaged_replicas
+        };
+        assert!((0..600).any(|_| step(&mut cluster) == 1), "the scrub finds the damage");
+        (0..steps).for_each(|_| _ = step(&mut cluster));
+        cluster.run(40_000);
+        let has =
+            |cluster: &Cluster, id, text: &[u8]| cluster.segment_bytes(id).windows(text.len()).any(|it| it == text);
+        assert!(!has(&cluster, leader, b"\x02k"), "the leader has neither the value nor its tombstone");
+        cluster.release_disks();
+        cluster.run(10_000);
+        assert_eq!(cluster.broker_status(damaged).damaged_replicas, 0);
+        assert!(!has(&cluster, damaged, b"deleted"), "the key is back after a stall at step {steps}");
+    }
+}
+
+#[test]
 fn segments_behind_a_gap_at_the_end_of_a_closed_log_keep_it_offline() {
     let (mut cluster, _, other) = filled(1);
     let now = cluster.now;

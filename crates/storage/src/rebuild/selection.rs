@@ -85,7 +85,7 @@ pub struct SourceSelection {
     /// The first one was asked last.
     sources: Vec<Source>,
     primary: Option<SourceId>,
-    /// The primary source's broker epoch and number of rebuilds in this pass. Its log may have been rewritten if either changes.
+    /// The primary source's broker epoch and number of rewrites in this pass. Its log may have been rewritten if either changes.
     primary_state: Option<(i64, u32)>,
     promotions: Vec<SourceId>,
     /// The source whose answer was used last in this pass.
@@ -188,7 +188,7 @@ impl SourceSelection {
             (self.primary, self.promotions) = (Some(id), vec![id]);
         }
         if self.primary == Some(id) {
-            let state = (broker_epoch, report.rebuilds);
+            let state = (broker_epoch, report.rewrites);
             let is_same = *self.primary_state.get_or_insert(state) == state;
             return if is_same { AnswerVerdict::Use } else { AnswerVerdict::Restart };
         }

@@ -35,8 +35,8 @@ pub struct SourceReport {
     pub is_suspect: bool,
     /// A cleaner may have removed records at the wanted offset.
     pub is_compacted: bool,
-    /// The source's broker counts how often it has swapped in a rebuild of this log.
-    pub rebuilds: u32,
+    /// The source's broker counts how often a rebuild or the cleaner has replaced segments. Earlier releases count only rebuilds.
+    pub rewrites: u32,
     /// See [`Log::user_deleted_end`]. Earlier releases do not send it.
     pub user_deleted_end: Option<Offset>,
     /// No cleaner that has left gaps in this log has seen records beyond this. An unknown epoch is −1. Earlier releases do not send it.
@@ -53,7 +53,7 @@ impl SourceReport {
         let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(|end| end.0.to_be_bytes());
         let flags = [self.is_suspect, self.is_compacted].map(u8::from);
         let ends = std::iter::once(self.log_end).chain(self.user_deleted_end).flat_map(|end| end.0.to_be_bytes());
-        let mut bytes: Vec<u8> = offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(ends).collect();
+        let mut bytes: Vec<u8> = offsets.chain(flags).chain(self.rewrites.to_be_bytes()).chain(ends).collect();
         if let Some(EpochEnd { epoch, end_offset }) = self.user_deleted_end.and(self.cleanable_end) {
             bytes.extend([end_offset.0, epoch.0.into()].into_iter().flat_map(i64::to_be_bytes));
         }
@@ -75,7 +75,7 @@ impl SourceReport {
                 .map(|(end_offset, epoch)| EpochEnd { epoch: LeaderEpoch(epoch as i32), end_offset }),
             is_suspect,
             is_compacted,
-            rebuilds: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
+            rewrites: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
         })
     }
 }
@@ -131,7 +131,7 @@ impl Log {
             log_end: written_end,
             is_suspect: false,
             is_compacted: self.may_have_gap_before(offset.saturating_add(1)),
-            rebuilds: 0,
+            rewrites: 0,
             user_deleted_end: Some(self.user_deleted_end()),
             cleanable_end: Some(EpochEnd {
                 epoch: self.epochs.epoch_at(end_offset - 1).unwrap_or(LeaderEpoch::NONE),

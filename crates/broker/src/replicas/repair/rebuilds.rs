@@ -518,7 +518,7 @@ impl Rebuilds {
                 return false;
             }
         };
-        replica.on_rebuilt(is_changed);
+        replica.on_rewritten(is_changed);
         // After any other pass with lost offsets, the log still has their holes.
         let is_pending = !work.is_giving_up() && replica.partition.log().damage().is_some_and(|d| d.overlaps(&offsets));
         if !is_pending {

@@ -169,7 +169,7 @@ impl Repair {
             answer = Err(ErrorCode::LogDirNotFound);
         }
         if let (Ok(answer), Some(replica)) = (&mut answer, cx.table.get(key)) {
-            answer.report.rebuilds = replica.rebuilds();
+            answer.report.rewrites = replica.rewrites();
             // A follower that lags has copied gaps from its leader.
             let end_offset = replica.partition.leader_high_watermark();
             if end_offset > answer.report.log_end {

@@ -32,8 +32,8 @@ pub(in crate::replicas) struct Replica {
     is_quarantining: bool,
     /// The log's end before and after the last truncation that a leader asked for.
     last_truncation: (Offset, Offset),
-    /// The number of rebuilds that have changed its log.
-    rebuilds: u32,
+    /// How often a rebuild or the cleaner has replaced segments of its log.
+    rewrites: u32,
     /// The last samples of the high watermark, oldest first.
     watermarks: [Offset; 3],
 }
@@ -53,7 +53,7 @@ impl Replica {
             is_flush_due: false,
             is_quarantining: false,
             last_truncation: (Offset::NONE, Offset::NONE),
-            rebuilds: 0,
+            rewrites: 0,
             watermarks: Default::default(),
         }
     }
@@ -181,12 +181,12 @@ impl Replica {
         to != from && std::mem::replace(&mut self.last_truncation, (from, to)) == (from, to)
     }
 
-    pub fn rebuilds(&self) -> u32 {
-        self.rebuilds
+    pub fn rewrites(&self) -> u32 {
+        self.rewrites
     }
 
-    pub fn on_rebuilt(&mut self, is_changed: bool) {
-        self.rebuilds = self.rebuilds.wrapping_add(u32::from(is_changed));
+    pub fn on_rewritten(&mut self, is_changed: bool) {
+        self.rewrites = self.rewrites.wrapping_add(u32::from(is_changed));
     }
 
     pub fn sample_high_watermark(&mut self) {

@@ -324,9 +324,10 @@ impl Upkeep {
             work.forget(new);
             return Ok(false);
         };
-        let swapped = replica.partition.log_mut().swap_in(work, new, world.now)?;
-        self.note_growth(key, table, world.now);
-        Ok(swapped)
+        let swapped = replica.partition.log_mut().swap_in(work, new, world.now);
+        // A failed swap may have replaced some segments.
+        replica.on_rewritten(!matches!(swapped, Ok(false)));
+        swapped.inspect(|_| self.note_growth(key, table, world.now))
     }
 
     pub fn delete_expired(
