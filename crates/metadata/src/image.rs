@@ -40,6 +40,7 @@ pub struct ConfigResource {
 impl ConfigResource {
     pub const TOPIC: i8 = config_resource_type::TOPIC;
     pub const BROKER: i8 = config_resource_type::BROKER;
+    pub const GROUP: i8 = config_resource_type::GROUP;
     pub const CLIENT_METRICS: i8 = config_resource_type::CLIENT_METRICS;
 
     pub fn topic(name: &str) -> Self {

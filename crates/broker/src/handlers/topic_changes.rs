@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use ::metadata::controller::{Adoption, Controller};
 use metadata::ConfigResource;
+use metadata::config::DEAD_LETTER_TOPIC;
 use metadata::mirror::{Command, Wire};
+use protocol::enums::config_operation;
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use protocol::messages::create_topics_response::CreatableTopicResult;
@@ -117,12 +119,14 @@ pub(crate) fn alter_configs(call: &Call<'_>, body: &[u8], controller: &mut Contr
         let key = |resource: &alter_configs_request::AlterConfigsResource<'_>| {
             (resource.resource_type, resource.resource_name.to_string())
         };
-        let denied = take_unalterable(rights, &mut request.resources, key);
+        let denied = take_unalterable(controller, rights, &mut request.resources, key, |resource| {
+            resource.configs.iter().find(|config| config.name == DEAD_LETTER_TOPIC)?.value.as_deref()
+        });
         let mut result = controller.alter_configs(&request, is_checked(call.cx));
         result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
             alter_configs_response::AlterConfigsResourceResponse {
                 error_code: code.into(),
-                error_message: denial_message(call, kind),
+                error_message: denial_message(call, kind, code),
                 resource_type: kind,
                 resource_name: name.into(),
                 ..Default::default()
@@ -144,12 +148,15 @@ pub(crate) fn incremental_alter_configs(
             let key = |resource: &incremental_alter_configs_request::AlterConfigsResource<'_>| {
                 (resource.resource_type, resource.resource_name.to_string())
             };
-            let denied = take_unalterable(rights, &mut request.resources, key);
+            let denied = take_unalterable(controller, rights, &mut request.resources, key, |resource| {
+                let change = resource.configs.iter().find(|config| config.name == DEAD_LETTER_TOPIC)?;
+                change.value.as_deref().filter(|_| change.config_operation != config_operation::DELETE)
+            });
             let mut result = controller.incremental_alter_configs(&request, is_checked(call.cx));
             result.response.responses.extend(denied.into_iter().map(|(kind, name, code)| {
                 incremental_alter_configs_response::AlterConfigsResourceResponse {
                     error_code: code.into(),
-                    error_message: denial_message(call, kind),
+                    error_message: denial_message(call, kind, code),
                     resource_type: kind,
                     resource_name: name.into(),
                     ..Default::default()
@@ -169,9 +176,11 @@ fn once<T: Ord + Clone>(names: impl Iterator<Item = T>) -> BTreeSet<T> {
 
 /// Removes the resources whose configuration the caller may not alter, and returns the type, name and error of each.
 fn take_unalterable<T>(
+    controller: &Controller,
     rights: &Rights<'_>,
     resources: &mut Vec<T>,
     key: impl Fn(&T) -> (i8, String),
+    dead_letter_topic: impl Fn(&T) -> Option<&str>,
 ) -> Vec<(i8, String, ErrorCode)> {
     if rights.are_all() {
         return Vec::new();
@@ -181,12 +190,27 @@ fn take_unalterable<T>(
     resources.retain(|resource| {
         let (kind, name) = key(resource);
         let judged = config_resource(kind, &name).filter(|_| once.contains(&(kind, name.clone())));
-        let code =
-            judged.filter(|(of, name)| !rights.may(Operation::AlterConfigs, *of, name)).map(|(of, _)| denial(of));
+        let code = judged.and_then(|(of, name)| {
+            if !rights.may(Operation::AlterConfigs, of, name) {
+                return Some(denial(of));
+            }
+            let topic = dead_letter_topic(resource).filter(|_| of == ResourceType::Group)?;
+            (!may_send_dead_letters(controller, rights, name, topic.trim())).then_some(DENIED)
+        });
         denied.extend(code.map(|code| (kind, name, code)));
         code.is_none()
     });
     denied
+}
+
+// DIFFERS: in Kafka, a user who may alter any group's configuration can write to every dead-letter topic, by rejecting its own records.
+// Zwirn requires WRITE or ALTER_CONFIGS on a group's new dead-letter topic.
+fn may_send_dead_letters(controller: &Controller, rights: &Rights<'_>, group: &str, topic: &str) -> bool {
+    let group = ConfigResource { kind: ConfigResource::GROUP, name: group.to_owned() };
+    topic.is_empty()
+        || controller.image().config(&group, DEAD_LETTER_TOPIC).map(str::trim) == Some(topic)
+        || rights.may_quietly(Operation::AlterConfigs, ResourceType::Topic, topic)
+        || rights.may(Operation::Write, ResourceType::Topic, topic)
 }
 
 /// A caller that may not describe a topic learns neither whether it exists nor the name behind its id.
@@ -229,6 +253,9 @@ fn take_undeletable(
 }
 
 /// Kafka's brokers refuse a change of a broker's keys themselves, and give no message.
-fn denial_message(call: &Call<'_>, resource_type: i8) -> Option<Str<'static>> {
+fn denial_message(call: &Call<'_>, resource_type: i8, code: ErrorCode) -> Option<Str<'static>> {
+    if (resource_type, code) == (ConfigResource::GROUP, DENIED) {
+        return Some(format!("Setting {DEAD_LETTER_TOPIC} needs WRITE or ALTER_CONFIGS on that topic.").into());
+    }
     (resource_type != ConfigResource::BROKER || !is_checked(call.cx)).then(|| NOT_AUTHORIZED.into())
 }

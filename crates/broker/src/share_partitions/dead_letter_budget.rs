@@ -9,17 +9,20 @@ use crate::limits::ClientKey;
 
 /// No read begins while the reads, encodings and produce requests may hold this much memory.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// No read of a client begins while its operations may hold this much.
+const CLIENT_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
 
 /// Memory belongs to an operation and not to its share partition, because the operation keeps it after an unload.
 ///
-/// Invariant: `reserved_bytes` is the sum of `reservations`.
+/// Invariant: `reserved_bytes` and `client_bytes` are the sums of `reservations`.
 #[derive(Default)]
 pub(super) struct DeadLetterBudget {
     reserved_bytes: usize,
-    /// The bytes of each running operation, by its id.
-    reservations: BTreeMap<u64, usize>,
-    /// The share partitions that wait for memory, oldest first.
-    waiting: VecDeque<CacheKey>,
+    client_bytes: BTreeMap<ClientKey, usize>,
+    /// The client and the bytes of each running operation, by its id.
+    reservations: BTreeMap<u64, (ClientKey, usize)>,
+    /// The share partitions that wait for memory.
+    waiting: ClientQueues<CacheKey>,
     /// The worker also validates producers' batches, so it gets one encoding at a time.
     encodings: ClientQueues<(u64, DeadLetterEncoding)>,
     running_encoding: Option<u64>,
@@ -27,15 +30,16 @@ pub(super) struct DeadLetterBudget {
 
 impl DeadLetterBudget {
     pub fn has_work(&self) -> bool {
-        self.may_admit() || (self.running_encoding.is_none() && self.encodings.first().is_some())
+        self.next_client().is_some() || (self.running_encoding.is_none() && self.encodings.first().is_some())
     }
 
-    fn may_admit(&self) -> bool {
-        !self.waiting.is_empty() && self.reserved_bytes < MEMORY_BYTES_MAX
+    fn next_client(&self) -> Option<ClientKey> {
+        let has_room = |client: &ClientKey| self.client_bytes.get(client).is_none_or(|bytes| *bytes < CLIENT_BYTES_MAX);
+        self.waiting.iter().map(|(client, _)| client).find(has_room).filter(|_| self.reserved_bytes < MEMORY_BYTES_MAX)
     }
 
-    pub fn wait(&mut self, key: CacheKey) {
-        self.waiting.push_back(key);
+    pub fn wait(&mut self, client: ClientKey, key: CacheKey) {
+        self.waiting.update(client, |queue| queue.push_back(key));
     }
 
     pub fn stop_waiting(&mut self, key: CacheKey) {
@@ -44,16 +48,23 @@ impl DeadLetterBudget {
 
     /// Returns the next share partition that may begin a read.
     pub fn admit(&mut self) -> Option<CacheKey> {
-        self.may_admit().then(|| self.waiting.pop_front())?
+        let client = self.next_client()?;
+        self.waiting.end_turn(client);
+        self.waiting.update(client, VecDeque::pop_front)
     }
 
-    pub fn reserve(&mut self, operation: u64, bytes: usize) {
+    pub fn reserve(&mut self, client: ClientKey, operation: u64, bytes: usize) {
         self.reserved_bytes += bytes;
-        self.reservations.insert(operation, bytes);
+        *self.client_bytes.entry(client).or_default() += bytes;
+        self.reservations.insert(operation, (client, bytes));
     }
 
     pub fn release(&mut self, operation: u64) {
-        self.reserved_bytes -= self.reservations.remove(&operation).unwrap_or(0);
+        if let Some((client, bytes)) = self.reservations.remove(&operation) {
+            self.reserved_bytes -= bytes;
+            let rest = self.client_bytes.remove(&client).unwrap_or(0) - bytes;
+            self.client_bytes.extend((rest > 0).then_some((client, rest)));
+        }
         self.running_encoding.take_if(|running| *running == operation);
     }
 
@@ -71,7 +82,42 @@ impl DeadLetterBudget {
     }
 
     pub fn check(&self, is_running: impl Fn(&u64) -> bool) {
-        assert_eq!(self.reservations.values().sum::<usize>(), self.reserved_bytes);
+        assert_eq!(self.reservations.values().map(|(_, bytes)| bytes).sum::<usize>(), self.reserved_bytes);
+        assert_eq!(self.client_bytes.values().sum::<usize>(), self.reserved_bytes);
         assert!(self.reservations.keys().all(is_running), "a reservation ends with its operation");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::PartitionKey;
+
+    use super::*;
+
+    #[test]
+    fn a_client_waits_for_two_operations_of_another_at_most() {
+        let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into()));
+        let key = |group| (PartitionKey::new(Default::default(), 0), group);
+        for (bytes, expected_waits) in [(1 << 20, 0), (MEMORY_BYTES_MAX, 2)] {
+            let mut budget = DeadLetterBudget::default();
+            (1..1_000).for_each(|group| budget.wait(heavy, key(group)));
+            while let Some((_, group)) = budget.admit() {
+                budget.reserve(heavy, group, bytes);
+            }
+            assert!(!budget.has_work());
+            budget.wait(light, key(0));
+            let mut waits = 0;
+            loop {
+                match budget.admit() {
+                    Some((_, 0)) => break,
+                    Some((_, group)) => budget.reserve(heavy, group, bytes),
+                    None => {
+                        waits += 1;
+                        budget.release(waits);
+                    }
+                }
+            }
+            assert_eq!(waits, expected_waits);
+        }
     }
 }

@@ -143,13 +143,14 @@ impl DeadLetterQueue {
 impl SharePartitions {
     /// Lines up for the next write if none is under way.
     pub(super) fn poll_dead_letters(&mut self, key: CacheKey, world: &World<'_>) {
-        let Some(queue) = self.partitions.get_mut(&key).map(|cached| &mut cached.dead_letters) else { return };
+        let Some(cached) = self.partitions.get_mut(&key) else { return };
+        let queue = &mut cached.dead_letters;
         if queue.next_deadline() <= world.now.mono_ms {
             queue.step = Step::Idle;
         }
         if matches!(queue.step, Step::Idle) && !queue.letters.is_empty() {
             queue.step = Step::Waiting;
-            self.dead_letter_budget.wait(key);
+            self.dead_letter_budget.wait(cached.client, key);
         }
     }
 
@@ -189,7 +190,7 @@ impl SharePartitions {
         self.finish_step(key);
         let Some(target) = self.target_or_fail(key, world) else { return };
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
-        let (queue, log) = (&mut cached.dead_letters, partition.log());
+        let (client, queue, log) = (cached.client, &mut cached.dead_letters, partition.log());
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
         let upto = if queue.unreadable_since_ms.is_some() { Offset::MAX } else { end };
@@ -205,7 +206,7 @@ impl SharePartitions {
         // The read holds memory that all groups share, so it must not wait behind a client's fetches. All dead letters share one turn.
         let read = (OperationKind::ReadDeadLetters(offset), query);
         let id = self.begin_read(key, read, ClientKey::default(), replicas, world);
-        self.dead_letter_budget.reserve(id, bytes);
+        self.dead_letter_budget.reserve(client, id, bytes);
     }
 
     /// `offset` is where the read began.
@@ -272,7 +273,7 @@ impl SharePartitions {
             Step::Encoding { starts: letters.keys().copied().collect(), target, may_have_copies: format.copies };
         let id = self.begin_operation(key, OperationKind::EncodeDeadLetters);
         let work = Box::new(move || dead_letter_records::encode(&letters, &originals, &format));
-        self.dead_letter_budget.reserve(id, bytes);
+        self.dead_letter_budget.reserve(client, id, bytes);
         self.dead_letter_budget.add_encoding(client, id, work);
     }
 
@@ -281,7 +282,7 @@ impl SharePartitions {
         let Some((Step::Encoding { starts, target, may_have_copies }, _)) = self.finish_step(key) else { return };
         let (Some(cached), Some(group)) = (self.partitions.get_mut(&key), self.groups.get(&key.1)) else { return };
         // A log that no longer parses must not stop the queue.
-        let (queue, end) = (&mut cached.dead_letters, end.max(starts[0] + 1));
+        let (client, queue, end) = (cached.client, &mut cached.dead_letters, end.max(starts[0] + 1));
         if !queue.letters.range(..end).map(|(start, _)| start).eq(starts.iter().take_while(|start| **start < end)) {
             // The batch lacks a dead letter that has arrived meanwhile.
             return;
@@ -299,7 +300,7 @@ impl SharePartitions {
             ProduceRequest { acks: -1, timeout_ms: PRODUCE_TIMEOUT_MS, topic_data: vec![topic], ..Default::default() };
         self.group_metrics(key.1).dead_letter_requests += 1;
         let id = self.begin_operation(key, OperationKind::ProduceDeadLetters);
-        self.dead_letter_budget.reserve(id, size);
+        self.dead_letter_budget.reserve(client, id, size);
         self.outcomes.push(Outcome::Produce { id, broker: target.leader, request });
     }
 

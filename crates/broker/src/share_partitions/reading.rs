@@ -363,7 +363,8 @@ impl SharePartitions {
         }
         match result {
             Ok(ReadAnswer::Records(mut records)) if records.plan.len > 0 => {
-                let batches = log_batches(&mut records);
+                let mut batches = log_batches(&mut records);
+                batches.shrink_to_fit();
                 let bytes =
                     size_of::<Window>() + size_of_val(&batches[..]) + records.plan.loaded.as_ref().map_or(0, Vec::len);
                 self.window_memory.add(key, now_ms + WINDOW_MS, bytes);

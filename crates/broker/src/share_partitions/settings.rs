@@ -33,7 +33,7 @@ impl GroupSettings {
             config.group_share_max_delivery_count_limit,
             config.group_share_delivery_count_limit,
         );
-        let dead_letter_topic = text("errors.deadletterqueue.topic.name").unwrap_or_default().to_owned();
+        let dead_letter_topic = text(metadata::config::DEAD_LETTER_TOPIC).unwrap_or_default().to_owned();
         let delivery = DeliveryConfig {
             lock_duration_ms: number(
                 "share.record.lock.duration.ms",

@@ -335,3 +335,25 @@ fn automatic_creations_count_towards_their_clients_quota_on_every_broker() {
     }
     assert_eq!(Vec::from_iter(cluster.node(1).expect("it runs").image().topic_ids.keys()), ["a", "b"]);
 }
+
+#[test]
+fn a_group_gets_no_dead_letter_topic_that_its_user_may_not_write() {
+    use alter_configs_request::{AlterConfigsResource, AlterableConfig};
+    use metadata::config::DEAD_LETTER_TOPIC;
+    use protocol::enums::config_resource_type::GROUP;
+    let (ok, denied) = (ErrorCode::None, ErrorCode::TopicAuthorizationFailed);
+    let mut cluster = anonymous();
+    assert_eq!(cluster.alter_config(1, (GROUP, "g"), DEAD_LETTER_TOPIC, Some("dlq.t")).0, ok);
+    cluster.ask(1, ApiKey::CreateAcls, 3, &closing("dlq.t"));
+    for (topic, expected) in [("dlq.t", ok), ("", ok), ("dlq.t", denied), (" dlq.t\t", denied), ("dlq.own", ok)] {
+        assert_eq!(cluster.alter_config(1, (GROUP, "g"), DEAD_LETTER_TOPIC, Some(topic)).0, expected, "{topic:?}");
+        let configs =
+            vec![AlterableConfig { name: DEAD_LETTER_TOPIC.into(), value: Some(topic.into()), ..Default::default() }];
+        let resource =
+            AlterConfigsResource { resource_type: GROUP, resource_name: "g".into(), configs, ..Default::default() };
+        let request = AlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        let bytes = cluster.ask(1, ApiKey::AlterConfigs, 2, &request);
+        let (_, response) = decode_response::<AlterConfigsRequest<'_>>(&bytes, 2).expect("decodes");
+        assert_eq!(ErrorCode::from_i16(response.responses[0].error_code), expected, "{topic:?}");
+    }
+}

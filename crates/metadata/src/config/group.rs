@@ -50,7 +50,7 @@ const MATCH_PARAMS: &[&str] = &[
 const STREAMS_ASSIGNOR: &str = "streams.assignor.name";
 const STREAMS_ASSIGNORS: &str = "group.streams.assignors";
 const STREAMS_RACK_TAGS: &str = "streams.rack.aware.assignment.tags";
-const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+pub const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 const INTERVAL_MS: std::ops::RangeInclusive<i64> = 100..=3_600_000;
 
 pub fn client_metrics_key(name: &str) -> Option<&'static ConfigKey> {

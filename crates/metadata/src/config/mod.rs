@@ -39,8 +39,8 @@ pub(crate) use describe::is_sensitive_broker_key;
 pub use describe::{ConfigEntry, ConfigSource, ConfigSynonym, describe_broker_configs, describe_broker_defaults};
 pub use describe::{describe_topic_configs, visible_broker_value};
 pub use dynamic_listeners::Trial;
+pub use group::{DEAD_LETTER_TOPIC, validate_client_metrics_configs, validate_group_configs};
 pub use group::{client_metrics_key, describe_client_metrics_configs, describe_group_configs};
-pub use group::{validate_client_metrics_configs, validate_group_configs};
 pub use keys::{
     ConfigKey, ConfigType, DefaultValue, Effect, Update, Valid, broker_key, broker_keys, group_key, group_keys,
 };
