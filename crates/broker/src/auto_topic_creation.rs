@@ -5,8 +5,9 @@
 //! need the topic.
 
 mod streams;
+mod under_way;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use chronicle::{EventKind, Query};
 use coordinator::OFFSETS_TOPIC;
@@ -20,15 +21,15 @@ use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
 pub(crate) use self::streams::{Creation, StreamsTopicCreation};
+use self::under_way::CreationsUnderWay;
 use crate::gateway::{Client, Context};
+use crate::limits::ClientKey;
 use crate::world::World;
 
 /// The minimum interval between log lines for the same topic and reason.
 const SILENCE_MS: i64 = 60_000;
 /// The limit on tracked failures, and so on the topics logged in that interval.
 const TOPICS_MAX: usize = 100;
-/// The limit on concurrent creations. Internal topics are exempt.
-const UNDER_WAY_MAX: usize = 1_000;
 /// A client that has not asked for its own topic for this long no longer waits for it.
 const WAITING_MS: i64 = 10 * 60_000;
 const CREATE_TIMEOUT_MS: i32 = 30_000;
@@ -36,7 +37,7 @@ const CREATE_TIMEOUT_MS: i32 = 30_000;
 #[derive(Default)]
 pub(crate) struct AutoTopicCreation {
     pub streams: StreamsTopicCreation,
-    under_way: BTreeSet<String>,
+    under_way: CreationsUnderWay,
     refused: BTreeMap<String, Refusal>,
     unsent: Vec<(CreateTopicsRequest<'static>, Option<Creator>)>,
 }
@@ -52,6 +53,10 @@ impl Creator {
     pub fn of(cx: &Context, client_id: &str) -> Option<Creator> {
         let client = Client { peer: cx.peer, principal: cx.principal.clone()? };
         Some(Creator { client, client_id: client_id.to_owned() })
+    }
+
+    fn key(creator: Option<&Creator>) -> ClientKey {
+        creator.map_or(ClientKey::default(), |it| ClientKey::of(Some(&it.client.principal), it.client.peer))
     }
 }
 
@@ -70,13 +75,9 @@ impl AutoTopicCreation {
     }
 
     pub fn request_as(&mut self, creator: Option<Creator>, names: Vec<String>, config: &NodeConfig) {
-        let mut topics = Vec::new();
-        for name in names {
-            let has_capacity = is_system_topic(&name) || self.under_way.len() < UNDER_WAY_MAX;
-            if has_capacity && self.under_way.insert(name.clone()) {
-                topics.push(creatable(name, config));
-            }
-        }
+        let client = Creator::key(creator.as_ref());
+        let topics = names.into_iter().map(|name| creatable(name, config));
+        let topics: Vec<_> = topics.filter(|topic| self.under_way.begin(client, topic)).collect();
         if !topics.is_empty() {
             self.unsent
                 .push((CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() }, creator));
@@ -84,10 +85,10 @@ impl AutoTopicCreation {
     }
 
     /// Does the same for a share group's dead-letter topic, which gets the controller's defaults (KIP-1191).
-    pub fn request_dead_letter_topic(&mut self, name: String) {
-        if self.under_way.len() < UNDER_WAY_MAX && self.under_way.insert(name.clone()) {
-            let configs = [("errors.deadletterqueue.group.enable", "true"), ("message.timestamp.type", "CreateTime")];
-            let topics = vec![new_topic(name, -1, -1, configs.map(|(key, value)| (key, value.to_owned())).into())];
+    pub fn request_dead_letter_topic(&mut self, client: ClientKey, name: String) {
+        let configs = [("errors.deadletterqueue.group.enable", "true"), ("message.timestamp.type", "CreateTime")];
+        let topics = vec![new_topic(name, -1, -1, configs.map(|(key, value)| (key, value.to_owned())).into())];
+        if self.under_way.begin(client, &topics[0]) {
             self.unsent
                 .push((CreateTopicsRequest { topics, timeout_ms: CREATE_TIMEOUT_MS, ..Default::default() }, None));
         }
@@ -99,9 +100,7 @@ impl AutoTopicCreation {
 
     /// Ends the creation of these topics after a response or a failure.
     pub fn end(&mut self, names: &[String]) {
-        for name in names {
-            self.under_way.remove(name);
-        }
+        self.under_way.end(names);
     }
 
     pub fn on_answer(&mut self, response: &CreateTopicsResponse<'_>, config: &NodeConfig, now: Now) {
@@ -172,7 +171,6 @@ impl AutoTopicCreation {
 
     pub fn check(&self) {
         assert!(self.unsent.is_empty(), "the node sends each request at once");
-        assert!(self.under_way.iter().filter(|name| !is_system_topic(name)).count() <= UNDER_WAY_MAX);
         assert!(self.refused.keys().filter(|name| !is_system_topic(name)).count() <= TOPICS_MAX);
         self.streams.check();
     }

@@ -1,14 +1,14 @@
 //! Creates the internal topics of streams groups in the name of the member whose heartbeat found them missing. The
 //! broker remembers a failure for a while, reports it in the heartbeats' status and does not repeat it meanwhile.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
-use super::{CREATE_TIMEOUT_MS, Creator, UNDER_WAY_MAX};
+use super::{CREATE_TIMEOUT_MS, CreationsUnderWay, Creator};
 
 /// The controller refuses a request for more partitions. Further topics follow with the next heartbeat.
 const PARTITIONS_PER_REQUEST_MAX: i64 = 10_000;
@@ -24,10 +24,9 @@ pub(crate) struct Creation {
     retry_ms: i64,
 }
 
-/// Invariant: `under_way` and `failures` stay within their limits.
 #[derive(Default)]
 pub(crate) struct StreamsTopicCreation {
-    under_way: BTreeSet<String>,
+    under_way: CreationsUnderWay,
     /// The controller's message for a topic, and the time of the next attempt.
     failures: BTreeMap<String, (String, i64)>,
     unsent: Option<(Creation, CreateTopicsRequest<'static>, Option<Creator>)>,
@@ -45,11 +44,12 @@ impl StreamsTopicCreation {
     ) -> Option<String> {
         self.failures.retain(|_, (_, until_ms)| *until_ms > now.mono_ms);
         let (mut topics, mut partitions, mut failed) = (Vec::new(), 0, Vec::new());
+        let client = Creator::key(requester.as_ref());
         for topic in missing {
             let fits = topics.is_empty() || partitions + i64::from(topic.num_partitions) <= PARTITIONS_PER_REQUEST_MAX;
             if let Some((message, _)) = self.failures.get(topic.name.as_ref()) {
                 failed.push(format!("{} ({message})", topic.name));
-            } else if fits && self.under_way.len() < UNDER_WAY_MAX && self.under_way.insert(topic.name.to_string()) {
+            } else if fits && self.under_way.begin(client, topic) {
                 partitions += i64::from(topic.num_partitions);
                 topics.push(topic.clone());
             }
@@ -84,13 +84,11 @@ impl StreamsTopicCreation {
                 self.failures.insert(topic.name.to_string(), (message, now.mono_ms + creation.retry_ms));
             }
         }
-        for name in &creation.names {
-            self.under_way.remove(name);
-        }
+        self.under_way.end(&creation.names);
     }
 
     pub fn check(&self) {
         assert!(self.unsent.is_none(), "the node sends each request at once");
-        assert!(self.under_way.len() <= UNDER_WAY_MAX && self.failures.len() <= FAILURES_MAX);
+        assert!(self.failures.len() <= FAILURES_MAX);
     }
 }

@@ -4,6 +4,7 @@
 //! coordinator looks up the leader again and retries after a short delay. It retries for as long as it is the
 //! coordinator, because a prepared transaction must complete.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::Producer;
@@ -15,7 +16,9 @@ use protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableT
 use protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
 use super::Coordinators;
+use super::marker_windows::{MarkerWindows, WindowKey};
 use super::transactions::CoordinatorOp;
+use crate::limits::ClientKey;
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
 
@@ -27,10 +30,15 @@ const PAUSE_MS: i64 = 2;
 
 /// A partition of `__transaction_state` and a transactional id in it.
 type Key = (i32, String);
+/// The markers of one turn, by broker and by their task's number.
+type Requests = BTreeMap<NodeId, BTreeMap<u64, SentMarkers>>;
 
 struct Task {
+    /// It tells the task from earlier ones of its transactional id.
+    number: u64,
+    client: ClientKey,
     markers: Markers,
-    /// The partitions whose marker is neither written nor in flight.
+    /// The partitions whose marker is not written, in flight or waiting for its window.
     unsent: BTreeSet<TopicPartition>,
     /// The time of its latest entry in `due`.
     due_ms: i64,
@@ -40,7 +48,8 @@ struct Task {
 pub(crate) struct SentMarkers {
     key: Key,
     producer: Producer,
-    coordinator_epoch: i32,
+    task: u64,
+    window: WindowKey,
     partitions: Vec<TopicPartition>,
 }
 
@@ -50,17 +59,20 @@ pub(crate) struct MarkerQueue {
     tasks: BTreeMap<Key, Task>,
     due: BTreeSet<(i64, Key)>,
     paused_until_ms: Option<i64>,
+    windows: MarkerWindows<SentMarkers>,
+    last_task: u64,
 }
 
 impl MarkerQueue {
     /// Replaces the task that an earlier shard of the same partition may have left.
-    pub fn add(&mut self, partition: i32, markers: Markers) {
+    pub fn add(&mut self, partition: i32, client: ClientKey, markers: Markers) {
         let key = (partition, markers.transactional_id.clone());
         self.remove(&key);
         // Small transactions go first.
         let (unsent, due_ms) = (markers.partitions.clone(), i64::MIN + markers.partitions.len() as i64);
         self.due.insert((due_ms, key.clone()));
-        self.tasks.insert(key, Task { markers, unsent, due_ms });
+        self.last_task += 1;
+        self.tasks.insert(key, Task { number: self.last_task, client, markers, unsent, due_ms });
     }
 
     fn remove(&mut self, key: &Key) {
@@ -70,7 +82,8 @@ impl MarkerQueue {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.due.first().map_or(i64::MAX, |(due_ms, _)| self.paused_until_ms.unwrap_or(i64::MIN).max(*due_ms))
+        let due_ms = self.due.first().map_or(i64::MAX, |(due_ms, _)| *due_ms);
+        self.paused_until_ms.unwrap_or(i64::MIN).max(if self.windows.has_ready() { i64::MIN } else { due_ms })
     }
 
     fn send_again(&mut self, key: Key, partitions: impl IntoIterator<Item = TopicPartition>, at_ms: i64) {
@@ -86,46 +99,68 @@ impl MarkerQueue {
     pub fn check(&self) {
         let keys: BTreeSet<&Key> = self.due.iter().map(|(_, key)| key).collect();
         assert_eq!(keys.len(), self.due.len(), "a task is scheduled at most once");
+        self.windows.check();
     }
 }
 
 impl Coordinators {
     /// Sends the markers that are due. Returns whether there were any.
     pub(super) fn send_markers(&mut self, world: &World<'_>) -> bool {
-        let mut by_broker: BTreeMap<NodeId, Vec<SentMarkers>> = BTreeMap::new();
+        let mut by_broker = Requests::new();
         let (mut busy, mut count) = (false, 0);
-        while self.markers.next_deadline() <= world.now.mono_ms
-            && let Some((_, key)) = self.markers.due.pop_first()
-        {
+        while self.markers.next_deadline() <= world.now.mono_ms {
             busy = true;
-            count += self.markers.tasks.get(&key).map_or(0, |task| task.unsent.len());
+            // Both kinds advance in each round, so neither can starve the other.
+            if let Some(part) = self.markers.windows.take_ready().filter(|part| self.is_current(part)) {
+                count += part.partitions.len();
+                self.route(part.key, part.partitions, true, &mut by_broker, world);
+            }
+            if self.markers.due.first().is_some_and(|(due_ms, _)| *due_ms <= world.now.mono_ms)
+                && let Some((_, key)) = self.markers.due.pop_first()
+                && let Some(task) = self.markers.tasks.get_mut(&key)
+            {
+                let partitions = std::mem::take(&mut task.unsent);
+                count += partitions.len();
+                self.route(key, partitions, false, &mut by_broker, world);
+            }
             self.markers.paused_until_ms = (count >= TURN_MARKERS_MAX).then_some(world.now.mono_ms + PAUSE_MS);
-            self.route(key, &mut by_broker, world);
         }
         for (broker, sent) in by_broker {
             let request = WriteTxnMarkersRequest {
-                markers: sent.iter().filter_map(|part| self.writable(part)).collect(),
+                markers: sent.values().filter_map(|part| self.writable(part)).collect(),
                 ..Default::default()
             };
-            self.ask_broker(broker, CoordinatorOp::Markers(sent), Outgoing::within((1, 2), request));
+            self.ask_broker(
+                broker,
+                CoordinatorOp::Markers(sent.into_values().collect()),
+                Outgoing::within((1, 2), request),
+            );
         }
         busy
     }
 
     /// Groups a task's partitions by leader. A partition without a leader is retried later, and a deleted partition
     /// needs no marker.
-    fn route(&mut self, key: Key, by_broker: &mut BTreeMap<NodeId, Vec<SentMarkers>>, world: &World<'_>) {
-        let Some(task) = self.markers.tasks.get_mut(&key) else { return };
+    fn route(
+        &mut self,
+        key: Key,
+        partitions: impl IntoIterator<Item = TopicPartition>,
+        has_waited: bool,
+        by_broker: &mut Requests,
+        world: &World<'_>,
+    ) {
+        let Some(task) = self.markers.tasks.get(&key) else { return };
         let shard = self.transactions.runtime.peek(key.0);
         if shard.is_none_or(|shard| shard.coordinator_epoch() != task.markers.coordinator_epoch) {
             // A newer coordinator, here or on another broker, sends these markers.
             self.markers.remove(&key);
             return;
         }
-        let (producer, coordinator_epoch) = (task.markers.producer, task.markers.coordinator_epoch);
+        let producer = task.markers.producer;
+        let mut by_leader: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
         let mut gone = Vec::new();
         let mut later = Vec::new();
-        for partition in std::mem::take(&mut task.unsent) {
+        for partition in partitions {
             let topic = world.image.topic(&partition.0);
             let Some(state) = topic.and_then(|topic| topic.partitions.get(&partition.1)) else {
                 gone.push(partition);
@@ -135,15 +170,16 @@ impl Coordinators {
                 later.push(partition);
                 continue;
             }
-            let sent = by_broker.entry(state.leader).or_default();
-            match sent.last_mut().filter(|sent| sent.key == key) {
-                Some(sent) => sent.partitions.push(partition),
-                None => sent.push(SentMarkers {
-                    key: key.clone(),
-                    producer,
-                    coordinator_epoch,
-                    partitions: vec![partition],
-                }),
+            by_leader.entry(state.leader).or_default().push(partition);
+        }
+        for (leader, partitions) in by_leader {
+            let (window, count) = ((task.client, leader), partitions.len());
+            let part = SentMarkers { key: key.clone(), producer, task: task.number, window, partitions };
+            let Some(part) = self.markers.windows.admit(window, part, count, has_waited) else { continue };
+            // A response names only the producer id, so a request has one entry for each transaction.
+            match by_broker.entry(leader).or_default().entry(task.number) {
+                Entry::Occupied(mut earlier) => earlier.get_mut().partitions.extend(part.partitions),
+                Entry::Vacant(entry) => _ = entry.insert(part),
             }
         }
         self.markers.send_again(key.clone(), later, world.now.mono_ms + RETRY_MS);
@@ -186,11 +222,15 @@ impl Coordinators {
         }
     }
 
-    /// Whether a response belongs to the current task of its transactional id.
-    fn is_current(&self, sent: &SentMarkers) -> bool {
-        self.markers.tasks.get(&sent.key).is_some_and(|task| {
-            task.markers.producer == sent.producer && task.markers.coordinator_epoch == sent.coordinator_epoch
-        })
+    fn is_current(&self, part: &SentMarkers) -> bool {
+        self.markers.tasks.get(&part.key).is_some_and(|task| task.number == part.task)
+    }
+
+    /// Returns the parts whose tasks still exist.
+    fn end_request(&mut self, mut sent: Vec<SentMarkers>) -> Vec<SentMarkers> {
+        sent.iter().for_each(|part| self.markers.windows.release(part.window, part.partitions.len()));
+        sent.retain(|part| self.is_current(part));
+        sent
     }
 
     pub(super) fn on_markers_answer(&mut self, sent: Vec<SentMarkers>, version: i16, body: &[u8], world: &World<'_>) {
@@ -210,7 +250,7 @@ impl Coordinators {
                 }
             }
         }
-        for sent in sent.into_iter().filter(|sent| self.is_current(sent)).collect::<Vec<_>>() {
+        for sent in self.end_request(sent) {
             let mut marked = Vec::new();
             let mut again = Vec::new();
             let mut is_fenced = false;
@@ -249,7 +289,7 @@ impl Coordinators {
 
     pub(super) fn on_markers_failure(&mut self, sent: Vec<SentMarkers>, failure: Failure, world: &World<'_>) {
         tracing::debug!(?failure, transactions = sent.len(), "markers are sent again");
-        for sent in sent.into_iter().filter(|sent| self.is_current(sent)).collect::<Vec<_>>() {
+        for sent in self.end_request(sent) {
             self.markers.send_again(sent.key, sent.partitions, world.now.mono_ms + RETRY_MS);
         }
     }

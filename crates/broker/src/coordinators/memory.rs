@@ -81,6 +81,11 @@ impl CoordinatorMemory {
         self.callers.iter().find_map(|callers| callers.get(&(kind, key))).copied()
     }
 
+    pub fn client_of_transaction(&self, partition: i32, id: &str) -> ClientKey {
+        let (kind, key) = (StateKind::Transaction, Footprint::key_of(id));
+        self.latest_caller(kind, key).or_else(|| Some(self.owners.get(&(kind, partition, key))?.0)).unwrap_or_default()
+    }
+
     pub fn apply(&mut self, kind: StateKind, resizes: Vec<Resize>) {
         for resize in resizes {
             match resize {
@@ -133,7 +138,7 @@ impl Coordinators {
         self.memory.ledger.total()
     }
 
-    /// Whether the client that initialized a transactional id may make its transaction grow. A leader asks for that in its name.
+    /// Whether the owner of a transactional id may make its transaction grow. A leader asks for that in its name.
     pub fn may_extend_transaction(&self, id: &str, world: &World<'_>) -> bool {
         let Ok(partition) = self.transaction_partition(id, world) else { return true };
         let owner = self.memory.owners.get(&(StateKind::Transaction, partition, Footprint::key_of(id)));

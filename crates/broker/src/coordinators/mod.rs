@@ -11,6 +11,7 @@ mod groups;
 mod hanging_outcome;
 mod hanging_transactions;
 mod load;
+mod marker_windows;
 mod markers;
 mod memory;
 mod offset_changes;

@@ -118,7 +118,7 @@ impl Coordinators {
         world: &World<'_>,
     ) -> Result<(&mut TransactionShard, Token), ErrorCode> {
         let partition = self.transaction_partition(id, world)?;
-        if matches!(waiting, Waiting::Init(_)) {
+        if matches!(waiting, Waiting::Init(_) | Waiting::End(_)) {
             self.memory.note_call(StateKind::Transaction, id);
         }
         let (shard, token) = self.transactions.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
@@ -163,7 +163,8 @@ impl Coordinators {
                 needs_ids = true;
             }
             for markers in shard.take_markers() {
-                self.markers.add(partition, markers);
+                let client = self.memory.client_of_transaction(partition, &markers.transactional_id);
+                self.markers.add(partition, client, markers);
             }
         }
         if needs_ids {

@@ -122,6 +122,8 @@ pub struct EncodedDeadLetters {
     pub count: i32,
     /// The batch settles all dead letters below this offset.
     pub end: Offset,
+    /// About how many bytes of originals the encoding has decoded.
+    pub decoded_bytes: usize,
 }
 
 pub enum Output {

@@ -36,8 +36,8 @@ impl Node {
                     self.run(Task::DeadLetters(id), Work::Job(Job::EncodeDeadLetters(work)), now)
                 }
                 Outcome::Produce { id, broker, request } => self.produce_dead_letters(id, broker, request, now),
-                Outcome::CreateDeadLetterTopic(name) => {
-                    self.topic_creation.request_dead_letter_topic(name);
+                Outcome::CreateDeadLetterTopic(client, name) => {
+                    self.topic_creation.request_dead_letter_topic(client, name);
                     self.send_topic_creations(now);
                 }
                 Outcome::Limited { conn, action, limit } => self.gateway.report_limit(conn, action, limit, now),

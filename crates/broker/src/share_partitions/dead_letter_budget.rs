@@ -5,27 +5,33 @@ use std::collections::{BTreeMap, VecDeque};
 use super::CacheKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::DeadLetterEncoding;
-use crate::limits::ClientKey;
+use crate::limits::{ClientKey, MemoryLedger};
 
 /// No read begins while the reads, encodings and produce requests may hold this much memory.
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// No read of a client begins while its operations may hold this much.
 const CLIENT_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
+/// A client's turn ends after this many reads, or when it reaches [`CLIENT_BYTES_MAX`].
+const TURN_READS: u64 = 16;
+/// A client's turn on the worker ends after this many bytes, to which each encoding adds [`ENCODING_BYTES_MIN`] at least.
+const TURN_BYTES: usize = 8 << 20;
+const ENCODING_BYTES_MIN: usize = 64 << 10;
 
 /// Memory belongs to an operation and not to its share partition, because the operation keeps it after an unload.
 ///
-/// Invariant: `reserved_bytes` and `client_bytes` are the sums of `reservations`.
+/// Invariant: `reserved` holds the sum of `reservations`.
 #[derive(Default)]
 pub(super) struct DeadLetterBudget {
-    reserved_bytes: usize,
-    client_bytes: BTreeMap<ClientKey, usize>,
+    reserved: MemoryLedger,
     /// The client and the bytes of each running operation, by its id.
     reservations: BTreeMap<u64, (ClientKey, usize)>,
     /// The share partitions that wait for memory.
     waiting: ClientQueues<CacheKey>,
+    reads: u64,
     /// The worker also validates producers' batches, so it gets one encoding at a time.
     encodings: ClientQueues<(u64, DeadLetterEncoding)>,
     running_encoding: Option<u64>,
+    turn_bytes: usize,
 }
 
 impl DeadLetterBudget {
@@ -34,8 +40,12 @@ impl DeadLetterBudget {
     }
 
     fn next_client(&self) -> Option<ClientKey> {
-        let has_room = |client: &ClientKey| self.client_bytes.get(client).is_none_or(|bytes| *bytes < CLIENT_BYTES_MAX);
-        self.waiting.iter().map(|(client, _)| client).find(has_room).filter(|_| self.reserved_bytes < MEMORY_BYTES_MAX)
+        let has_room = |client: &ClientKey| self.reserved.held_by(*client) < CLIENT_BYTES_MAX;
+        self.waiting
+            .iter()
+            .map(|(client, _)| client)
+            .find(has_room)
+            .filter(|_| self.reserved.total() < MEMORY_BYTES_MAX)
     }
 
     pub fn wait(&mut self, client: ClientKey, key: CacheKey) {
@@ -49,21 +59,24 @@ impl DeadLetterBudget {
     /// Returns the next share partition that may begin a read.
     pub fn admit(&mut self) -> Option<CacheKey> {
         let client = self.next_client()?;
-        self.waiting.end_turn(client);
+        self.reads += 1;
+        if self.reads.is_multiple_of(TURN_READS) {
+            self.waiting.end_turn(client);
+        }
         self.waiting.update(client, VecDeque::pop_front)
     }
 
     pub fn reserve(&mut self, client: ClientKey, operation: u64, bytes: usize) {
-        self.reserved_bytes += bytes;
-        *self.client_bytes.entry(client).or_default() += bytes;
+        self.reserved.add(client, bytes);
+        if self.reserved.held_by(client) >= CLIENT_BYTES_MAX {
+            self.waiting.end_turn(client);
+        }
         self.reservations.insert(operation, (client, bytes));
     }
 
     pub fn release(&mut self, operation: u64) {
         if let Some((client, bytes)) = self.reservations.remove(&operation) {
-            self.reserved_bytes -= bytes;
-            let rest = self.client_bytes.remove(&client).unwrap_or(0) - bytes;
-            self.client_bytes.extend((rest > 0).then_some((client, rest)));
+            self.reserved.remove(client, bytes);
         }
         self.running_encoding.take_if(|running| *running == operation);
     }
@@ -76,14 +89,20 @@ impl DeadLetterBudget {
     pub fn begin_encoding(&mut self) -> Option<(u64, DeadLetterEncoding)> {
         let client = self.encodings.first().filter(|_| self.running_encoding.is_none())?;
         let (operation, work) = self.encodings.update(client, VecDeque::pop_front)?;
-        self.encodings.end_turn(client);
         self.running_encoding = Some(operation);
         Some((operation, work))
     }
 
+    pub fn count_encoding(&mut self, operation: u64, bytes: usize) {
+        self.turn_bytes += bytes.max(ENCODING_BYTES_MIN);
+        if let Some((client, _)) = self.reservations.get(&operation).filter(|_| self.turn_bytes >= TURN_BYTES) {
+            self.encodings.end_turn(*client);
+            self.turn_bytes = 0;
+        }
+    }
+
     pub fn check(&self, is_running: impl Fn(&u64) -> bool) {
-        assert_eq!(self.reservations.values().map(|(_, bytes)| bytes).sum::<usize>(), self.reserved_bytes);
-        assert_eq!(self.client_bytes.values().sum::<usize>(), self.reserved_bytes);
+        assert_eq!(self.reservations.values().map(|(_, bytes)| bytes).sum::<usize>(), self.reserved.total());
         assert!(self.reservations.keys().all(is_running), "a reservation ends with its operation");
     }
 }
@@ -93,6 +112,22 @@ mod tests {
     use protocol::PartitionKey;
 
     use super::*;
+
+    #[test]
+    fn small_encodings_share_a_turn() {
+        let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into()));
+        let (mut budget, mut order) = (DeadLetterBudget::default(), Vec::new());
+        for (id, client) in (0..).zip([heavy, heavy, light, light, light]) {
+            budget.reserve(client, id, 1);
+            budget.add_encoding(client, id, Box::new(|| unreachable!()));
+        }
+        while let Some((id, _)) = budget.begin_encoding() {
+            order.push(id);
+            budget.count_encoding(id, if id < 2 { 90 << 20 } else { 100 });
+            budget.release(id);
+        }
+        assert_eq!(order, [0, 2, 3, 4, 1]);
+    }
 
     #[test]
     fn a_client_waits_for_two_operations_of_another_at_most() {

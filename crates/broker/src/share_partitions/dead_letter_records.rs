@@ -64,14 +64,15 @@ pub(super) fn encode(
     format: &Format,
 ) -> EncodedDeadLetters {
     let mut encoder = Encoder { letters, format, batch: BatchBuilder::new(BatchSpec::default()), decoded_bytes: 0 };
+    let mut scratch = Scratch::default();
     let (Ok(end) | Err(end)) = match originals {
-        Originals::Batches(log) => encoder.add_log(log, &mut Scratch::default()),
+        Originals::Batches(log) => encoder.add_log(log, &mut scratch),
         Originals::Unavailable { end } => {
             encoder.add_without_content(OffsetRange::new(Offset::ZERO, *end)).map(|()| *end)
         }
     };
-    let count = encoder.batch.count();
-    EncodedDeadLetters { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end }
+    let (count, decoded_bytes) = (encoder.batch.count(), encoder.decoded_bytes.max(scratch.unpacked_bytes()));
+    EncodedDeadLetters { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end, decoded_bytes }
 }
 
 /// Returns the parts of `letters` within `offsets`.

@@ -45,7 +45,8 @@ impl SharePartitions {
             if !config.errors_deadletterqueue_auto_create_topics_enable {
                 return permanent("it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false");
             }
-            self.outcomes.push(Outcome::CreateDeadLetterTopic(name.clone()));
+            let client = self.partitions.get(&key).map(|cached| cached.client).unwrap_or_default();
+            self.outcomes.push(Outcome::CreateDeadLetterTopic(client, name.clone()));
             return Err(Obstacle::Transient("the controller has not created it".to_owned()));
         };
         let settings = topic_config(world.image, config, name);

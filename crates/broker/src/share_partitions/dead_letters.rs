@@ -277,7 +277,9 @@ impl SharePartitions {
         self.dead_letter_budget.add_encoding(client, id, work);
     }
 
-    pub fn on_dead_letters_encoded(&mut self, id: u64, EncodedDeadLetters { bytes, count, end }: EncodedDeadLetters) {
+    pub fn on_dead_letters_encoded(&mut self, id: u64, encoded: EncodedDeadLetters) {
+        let EncodedDeadLetters { bytes, count, end, decoded_bytes } = encoded;
+        self.dead_letter_budget.count_encoding(id, decoded_bytes + bytes.len());
         let Some((key, _)) = self.finish_operation(id) else { return };
         let Some((Step::Encoding { starts, target, may_have_copies }, _)) = self.finish_step(key) else { return };
         let (Some(cached), Some(group)) = (self.partitions.get_mut(&key), self.groups.get(&key.1)) else { return };

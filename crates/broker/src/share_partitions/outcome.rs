@@ -10,6 +10,7 @@ use storage::ReadPlan;
 
 use super::ResponseRoute;
 use crate::effect::{ConnId, DeadLetterEncoding};
+use crate::limits::ClientKey;
 use crate::limits::Limit;
 
 pub(crate) enum Outcome {
@@ -37,7 +38,7 @@ pub(crate) enum Outcome {
         broker: NodeId,
         request: ProduceRequest<'static>,
     },
-    CreateDeadLetterTopic(String),
+    CreateDeadLetterTopic(ClientKey, String),
     Event(EventKind),
     /// A connection's client has reached a limit.
     Limited {

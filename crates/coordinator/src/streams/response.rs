@@ -109,6 +109,10 @@ impl StreamsGroup {
         };
         let mut detail = detail.clone();
         if !topics_to_create.is_empty() {
+            // The creation would use this member's rights for topics that another member has chosen.
+            if self.stale_topology_status(&self.members[&*heartbeat.request.member_id].info).is_some() {
+                return Some((*status, detail));
+            }
             let retry_ms = 2 * i64::from(settings.heartbeat_interval_ms);
             let Some(failure) = (heartbeat.create_topics)(topics_to_create, retry_ms) else {
                 self.obstacle.take_if(|obstacle| !obstacle.starts_with(&detail));

@@ -315,3 +315,24 @@ fn huge_topologies_are_refused_or_configured_in_one_pass() {
     let detail = &response.status.expect("statuses")[0].status_detail;
     assert_eq!(detail, "Internal topics are missing: r0, r1, r10 and 4997 additional topics");
 }
+
+#[test]
+fn a_member_with_an_older_topology_creates_no_topics() {
+    let mut b = harness();
+    b.cluster.put(1, "in", 6);
+    b.cluster.put(3, "other", 3);
+    for (id, epoch, expected) in [("a", 5, 1), ("b", 0, 0), ("c", 5, 1)] {
+        let (mut request, mut created) = (Thread::new(id, id).request(), 0);
+        request.topology.as_mut().expect("it joins").epoch = epoch;
+        let create_topics = &mut |topics: &[_], _| {
+            created += topics.len();
+            None
+        };
+        let heartbeat =
+            StreamsHeartbeat { request: &request, version: 1, size: 0, client: ClientInfo::default(), create_topics };
+        b.token += 1;
+        b.shard.streams_heartbeat(heartbeat, &b.cluster, Token(b.token), b.now);
+        b.settle();
+        assert_eq!(created, expected, "member {id}");
+    }
+}

@@ -84,6 +84,11 @@ impl Scratch {
         self.allowance
     }
 
+    /// The size of the batch that was decompressed last.
+    pub fn unpacked_bytes(&self) -> usize {
+        self.buf.len()
+    }
+
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), RecordError> {
         self.allowance = self.allowance.saturating_sub(bytes);
         if self.allowance == 0 { Err(RecordError::OverAllowance) } else { Ok(()) }

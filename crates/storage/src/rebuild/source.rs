@@ -35,7 +35,7 @@ pub struct SourceReport {
     pub is_suspect: bool,
     /// A cleaner may have removed records at the wanted offset.
     pub is_compacted: bool,
-    /// The source's broker counts how often a rebuild or the cleaner has replaced segments. Earlier releases count only rebuilds.
+    /// The source's broker counts how often a rebuild or the cleaner has replaced segments.
     pub rewrites: u32,
     /// See [`Log::user_deleted_end`]. Earlier releases do not send it.
     pub user_deleted_end: Option<Offset>,
