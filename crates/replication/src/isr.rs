@@ -160,6 +160,8 @@ impl Partition {
         let state_epoch = self.state.partition_epoch;
         let Role::Leader(leader) = &mut self.role else { return false };
         match outcome {
+            // Newer metadata has ended this change. Another one may be pending, and must keep holding the high watermark back.
+            _ if request_partition_epoch != state_epoch => return false,
             AlterOutcome::Altered { leader: id, leader_epoch, isr, partition_epoch } => {
                 if leader_epoch != self.state.leader_epoch || partition_epoch < state_epoch || id != self.local {
                     return false;
@@ -171,8 +173,6 @@ impl Partition {
                     self.state.partition_epoch = partition_epoch;
                 }
             }
-            // Newer metadata has arrived since the request, and has dropped the pending change.
-            _ if request_partition_epoch != state_epoch => return false,
             AlterOutcome::Refused(ErrorCode::IneligibleReplica | ErrorCode::OperationNotAttempted) => {
                 leader.pending = None;
                 leader.retry_ms = now.mono_ms + RETRY_MS;

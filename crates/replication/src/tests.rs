@@ -302,6 +302,25 @@ fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
 }
 
 #[test]
+fn a_late_response_does_not_cancel_the_next_isr_change() {
+    let (leader, leader_epoch, isr) = (NodeId(1), LeaderEpoch(0), NodeId::from_wire(&[1, 2]));
+    let altered = AlterOutcome::Altered { leader, leader_epoch, isr, partition_epoch: 1 };
+    for outcome in [altered, AlterOutcome::Lost, AlterOutcome::Refused(ErrorCode::IneligibleReplica)] {
+        let ((mut one, mut two), mut three) = (leader_and_follower(&[1, 2]), replica(3, 2));
+        // The metadata log has overtaken the response to the change in partition epoch 0.
+        for p in [&mut one, &mut three] {
+            p.apply(state(1, 0, 1, &[1, 2]), at(4)).expect("a memory disk");
+        }
+        (0..2).for_each(|_| _ = fetch(&mut one, &mut three, 3, 7, at(4)));
+        assert_eq!(one.poll_isr(&|_| Some(7), at(4)).expect("follower 3 has caught up").isr.len(), 3);
+        one.on_altered(0, outcome, at(5));
+        append(&mut one, "b", at(6)).expect("leads");
+        (0..2).for_each(|_| _ = fetch(&mut one, &mut two, 2, 7, at(6)));
+        assert_eq!(one.high_watermark(), Offset(1), "the controller may elect follower 3, which lacks b");
+    }
+}
+
+#[test]
 fn a_session_reports_only_changed_partitions() {
     let key = PartitionKey::new(Uuid::from_random([1; 16]), 0);
     let other = PartitionKey::new(Uuid::from_random([2; 16]), 0);
