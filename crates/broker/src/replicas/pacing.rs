@@ -85,6 +85,8 @@ struct CopyBudget {
     /// The last chunk of each copy and its time, by the other broker and the partition.
     copies: BTreeMap<(NodeId, PartitionKey), (Chunk, i64)>,
     paused: BTreeSet<PartitionKey>,
+    /// The partitions whose fetches the current hold has delayed. A copy can be among them before its first chunk.
+    withheld: BTreeSet<PartitionKey>,
     /// The time of the last chunk to or from each broker.
     served_ms: BTreeMap<NodeId, i64>,
     /// The producers' mean latency without copies.
@@ -128,7 +130,17 @@ impl Pacer {
     /// Whether a leader must withhold the records that a reader asks for at an offset.
     #[inline]
     pub fn holds_fetch(&self, partition: &Partition, reader: Reader, offset: Offset, world: &World<'_>) -> bool {
-        self.is_active() && copier(partition, reader, offset, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
+        self.is_active()
+            && copier(partition, reader, offset, world)
+                .is_some_and(|id| self.withhold(id, partition.key, world.now.mono_ms))
+    }
+
+    #[cold]
+    fn withhold(&self, peer: NodeId, key: PartitionKey, now_ms: i64) -> bool {
+        let mut budget = self.budget.lock();
+        let holds = budget.holds(peer, now_ms);
+        budget.withheld.extend(holds.then_some(key));
+        holds
     }
 
     /// Counts the records that a leader has read for a fetch.
@@ -184,12 +196,10 @@ impl Pacer {
             outcomes.extend(budget.end_window(rate_min(world.config), now_ms).map(Outcome::Event));
         }
         if budget.is_holding || !budget.copies.is_empty() {
-            let was_holding = budget.is_holding;
             budget.refill(now_ms);
-            if was_holding && !budget.is_holding {
-                // The fetches that wait for these partitions can have records now.
-                purgatory.touch_all(budget.copies.keys().map(|(_, key)| *key));
-            }
+        }
+        if !budget.is_holding && !budget.withheld.is_empty() {
+            purgatory.touch_all(std::mem::take(&mut budget.withheld));
         }
         *self.is_active.get_mut() = budget.is_holding || !budget.copies.is_empty();
     }
@@ -313,6 +323,7 @@ mod tests {
     use protocol::wire::Uuid;
 
     use super::*;
+    use crate::replicas::tests::{config, key, world};
 
     const MB: i64 = 1 << 20;
 
@@ -343,6 +354,17 @@ mod tests {
             offsets.push(offset + if is_sent { MB } else { 0 });
         }
         offsets[offsets.len() - 1] / MB / 60 - growth
+    }
+
+    #[test]
+    fn the_end_of_a_hold_wakes_a_copy_that_has_had_no_chunk_yet() {
+        let (image, config) = (metadata::MetadataImage::default(), config(""));
+        let (mut pacer, mut purgatory) = (Pacer::default(), Purgatory::default());
+        pacer.activate().has_producers = true;
+        pacer.activate().on_chunk(NodeId(2), key(0), Chunk { offset: Offset(0), end: Offset(9), bytes: 1 }, &config, 0);
+        assert!(pacer.withhold(NodeId(2), key(1), 0));
+        pacer.poll(&mut LatencySum::default(), &mut purgatory, &world(&image, &config, 100), &mut Vec::new());
+        assert_eq!(purgatory.take_touched(), [key(1)]);
     }
 
     #[test]
