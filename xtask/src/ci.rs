@@ -54,6 +54,8 @@ fn computing() -> Vec<Stage> {
             }
             // A follower of the quorum has to truncate while a sync is pending.
             simulate(root, &["--seed", "119442"])?;
+            // A damaged batch follows a compaction gap that its source does not have.
+            simulate(root, &["--seed", "411210"])?;
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),

@@ -8,6 +8,7 @@ use crate::EpochEntry;
 
 /// A replica that has compacted less has more batches between the same offsets. A copy may exceed its range by this much.
 const SURPLUS_BYTES_MAX: u64 = 16 << 20;
+const FURTHER_FETCH_BYTES: u64 = 1 << 20;
 /// A message of format 0 or 1 has its checksum here.
 const OLD_CRC_AT: usize = 12;
 
@@ -39,6 +40,11 @@ impl RangeCopy {
 
     pub fn fetch_offset(&self) -> Offset {
         self.next_offset.max(self.log_start)
+    }
+
+    /// If the range's size was not enough, its gaps may hold many batches on the source.
+    pub fn fetch_bytes(&self, range: &DamagedRange) -> u64 {
+        range.bytes().max(if self.bytes.is_empty() { 0 } else { FURTHER_FETCH_BYTES })
     }
 
     /// Adds the intact batches at the start of a fetch response.

@@ -229,7 +229,7 @@ impl RangeRepairs {
             key: round.key,
             source: round.source,
             fetch_offset: round.copy.fetch_offset(),
-            max_bytes: round.range.bytes(),
+            max_bytes: round.copy.fetch_bytes(&round.range),
         };
         if !sources::fetch_for_repair(RepairId::Range, fetch, cx.outcomes, world) {
             return self.on_source_failed(Round { is_inconclusive: true, ..round }, "is down", damage_list, cx, world);
