@@ -49,7 +49,8 @@ pub(crate) struct SentMarkers {
     key: Key,
     producer: Producer,
     task: u64,
-    window: WindowKey,
+    /// Markers for this broker itself share no connection, and need no window.
+    window: Option<WindowKey>,
     partitions: Vec<TopicPartition>,
 }
 
@@ -173,9 +174,13 @@ impl Coordinators {
             by_leader.entry(state.leader).or_default().push(partition);
         }
         for (leader, partitions) in by_leader {
-            let (window, count) = ((task.client, leader), partitions.len());
+            let (window, count) = ((leader != world.config.node_id).then_some((task.client, leader)), partitions.len());
             let part = SentMarkers { key: key.clone(), producer, task: task.number, window, partitions };
-            let Some(part) = self.markers.windows.admit(window, part, count, has_waited) else { continue };
+            let admitted = match window {
+                Some(window) => self.markers.windows.admit(window, part, count, has_waited),
+                None => Some(part),
+            };
+            let Some(part) = admitted else { continue };
             // A response names only the producer id, so a request has one entry for each transaction.
             match by_broker.entry(leader).or_default().entry(task.number) {
                 Entry::Occupied(mut earlier) => earlier.get_mut().partitions.extend(part.partitions),
@@ -228,7 +233,9 @@ impl Coordinators {
 
     /// Returns the parts whose tasks still exist.
     fn end_request(&mut self, mut sent: Vec<SentMarkers>) -> Vec<SentMarkers> {
-        sent.iter().for_each(|part| self.markers.windows.release(part.window, part.partitions.len()));
+        for part in &sent {
+            part.window.into_iter().for_each(|window| self.markers.windows.release(window, part.partitions.len()));
+        }
         sent.retain(|part| self.is_current(part));
         sent
     }

@@ -71,6 +71,8 @@ pub(crate) struct StreamsMember {
     /// The member may have missed a response that changed its tasks. Its next epoch cannot show that if the change kept
     /// the epoch, so this stays set until the member reports the assigned tasks.
     pub has_unconfirmed_tasks: bool,
+    /// The client that has sent the member's topology to this coordinator. Any reader of the group can use the member's id.
+    pub topology_sender: Option<u64>,
 }
 
 impl StreamsMember {

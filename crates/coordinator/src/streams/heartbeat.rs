@@ -54,6 +54,17 @@ impl StreamsGroup {
         match self.configured.as_ref().map(|configured| &configured.outcome) {
             Some(Ok(layout)) => validate_owned(request, layout)?,
             Some(Err(TopologyProblem::Invalid(message))) => return refuse(ErrorCode::StreamsInvalidTopology, message),
+            // DIFFERS: a streams member's rights create only the topics of a topology that it has sent itself. If internal topics are
+            // missing after the coordinator or the member's address has changed, the member therefore has to join again.
+            Some(Err(TopologyProblem::NotReady { topics_to_create, .. })) if !topics_to_create.is_empty() => {
+                let sender = self.members.get(id).and_then(|member| member.topology_sender);
+                if request.topology.is_none() && sender != Some(cx.sender.key) {
+                    return refuse(
+                        ErrorCode::FencedMemberEpoch,
+                        "Internal topics are missing. The member must rejoin.",
+                    );
+                }
+            }
             _ => {}
         }
 
@@ -72,6 +83,9 @@ impl StreamsGroup {
         }
         let member = self.members.get_mut(id).expect("the member was added above");
         member.session_end_ms = now.mono_ms + settings.session_timeout_ms;
+        if request.topology.is_some() {
+            member.topology_sender = Some(cx.sender.key);
+        }
         member.has_unconfirmed_tasks |= (1..member.current.epoch).contains(&request.member_epoch);
         task_offsets.into_iter().for_each(|offsets| member.task_offsets = offsets);
         task_end_offsets.into_iter().for_each(|offsets| member.task_end_offsets = offsets);

@@ -317,7 +317,7 @@ fn huge_topologies_are_refused_or_configured_in_one_pass() {
 }
 
 #[test]
-fn a_member_with_an_older_topology_creates_no_topics() {
+fn a_member_creates_only_the_topics_of_a_topology_that_it_has_sent() {
     let mut b = harness();
     b.cluster.put(1, "in", 6);
     b.cluster.put(3, "other", 3);
@@ -335,4 +335,11 @@ fn a_member_with_an_older_topology_creates_no_topics() {
         b.settle();
         assert_eq!(created, expected, "member {id}");
     }
+    let mut thread = Thread::new("d", "d");
+    let mut join = thread.request();
+    join.topology.as_mut().expect("it joins").epoch = 5;
+    thread.receive(&b.ask_streams(&join));
+    assert_eq!(b.ask_streams(&thread.request()).error_code, 0);
+    b.shard.set_sender(crate::Sender { key: 1, ..crate::Sender::NOBODY });
+    assert_eq!(b.ask_streams(&thread.request()).error_code, ErrorCode::FencedMemberEpoch as i16);
 }
