@@ -16,7 +16,7 @@ const RETRY_MS: i64 = 50;
 pub(crate) struct PendingIsr {
     pub isr: Vec<NodeId>,
     /// A joining replica holds back the high watermark as soon as it is proposed. A leaving one
-    /// does so until the change is confirmed.
+    /// does so until the metadata log has the change.
     pub is_expand: bool,
     pub in_flight: bool,
     /// The members' broker epochs at the first attempt. A retry repeats them, so that the controller refuses a broker that
@@ -33,6 +33,8 @@ pub struct IsrChange {
     pub isr: Vec<(NodeId, i64)>,
     /// The followers that the change removes. This is empty in a retry.
     pub lagging: Vec<LaggingFollower>,
+    /// An earlier request for this change may still reach the controller.
+    pub is_retry: bool,
 }
 
 /// A follower that is removed from the ISR, with the figures that explain why.
@@ -95,7 +97,7 @@ impl Partition {
         let lagging = lagging.collect();
         leader.pending = Some(PendingIsr { in_flight: true, ..proposal });
         let (leader_epoch, partition_epoch) = (self.state.leader_epoch, self.state.partition_epoch);
-        Some(IsrChange { leader_epoch, partition_epoch, isr, lagging })
+        Some(IsrChange { leader_epoch, partition_epoch, isr, lagging, is_retry: !is_new })
     }
 
     fn propose(&self, end: Offset, broker_epoch: &dyn Fn(NodeId) -> Option<i64>, now: Now) -> Option<PendingIsr> {
@@ -164,6 +166,11 @@ impl Partition {
             _ if request_partition_epoch != state_epoch => return false,
             AlterOutcome::Altered { leader: id, leader_epoch, isr, partition_epoch } => {
                 if leader_epoch != self.state.leader_epoch || partition_epoch < state_epoch || id != self.local {
+                    return false;
+                }
+                // DIFFERS: a leader stops waiting for a lagging follower only when the metadata log has the smaller ISR, because the log may
+                // raise `min.insync.replicas` first and put that follower in the ELR. Writes with `acks=all` wait while those metadata are late.
+                if partition_epoch > state_epoch && before.iter().any(|id| !isr.contains(id)) {
                     return false;
                 }
                 leader.pending = None;

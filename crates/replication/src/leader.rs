@@ -195,6 +195,13 @@ impl Partition {
         before != request.offset && self.maybe_advance()
     }
 
+    /// Whether the follower has already fetched with a later broker epoch.
+    #[inline]
+    pub fn has_later_fetch(&self, id: NodeId, broker_epoch: i64) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.follower(id).is_some_and(|follower| (0..follower.broker_epoch).contains(&broker_epoch))
+    }
+
     /// Whether this replica leads and does not know the follower's log end.
     pub fn is_position_unknown(&self, id: NodeId) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.follower(id).is_some_and(|f| !f.log_end.is_known()))

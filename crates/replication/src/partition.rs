@@ -231,6 +231,11 @@ impl Partition {
         self.maybe_advance();
     }
 
+    /// A higher minimum has to apply before the state that comes with it, and a lower one after it.
+    pub fn raise_min_isr(&mut self, minimum: i32) {
+        self.settings.min_insync_replicas = self.settings.min_insync_replicas.max(minimum);
+    }
+
     /// `min.insync.replicas`, capped at the replica count, so that a broker-wide value of 2 does
     /// not make a topic with one replica unwritable (KAFKA-15583).
     pub fn effective_min_isr(&self) -> usize {

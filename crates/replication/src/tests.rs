@@ -276,6 +276,8 @@ fn a_follower_that_left_the_isr_must_fetch_before_it_rejoins() {
         },
         later,
     );
+    assert_eq!(one.state().isr.len(), 2, "a shrink waits for the metadata log");
+    one.apply(state(1, 0, 1, &[1]), later).expect("a memory disk");
     assert_eq!(one.poll_isr(&|_| Some(7), later), None);
     fetch(&mut one, &mut two, 2, 7, later);
     assert_eq!(one.poll_isr(&|_| Some(7), later), None, "it has not confirmed b yet");
@@ -298,7 +300,10 @@ fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
     let (mut one, _) = leader_and_follower(&[1, 3]);
     let first = one.poll_isr(&|_| Some(7), at(4)).expect("the follower has caught up");
     one.on_altered(0, AlterOutcome::Lost, at(5));
-    assert_eq!(one.poll_isr(&|id| Some(if id == NodeId(2) { 8 } else { 7 }), at(1_000)), Some(first));
+    assert_eq!(
+        one.poll_isr(&|id| Some(if id == NodeId(2) { 8 } else { 7 }), at(1_000)),
+        Some(crate::IsrChange { is_retry: true, ..first })
+    );
 }
 
 #[test]

@@ -45,11 +45,7 @@ pub(super) enum Pending {
     /// A follower's fetch from a leader.
     Fetch(replicas::FetcherId),
     /// A replica that is out of range asks where its leader's log starts or ends.
-    Offsets {
-        leader: NodeId,
-        key: PartitionKey,
-        asks_latest: bool,
-    },
+    Offsets(replicas::OffsetQuery),
     Probe(Box<replicas::Probe>),
     RepairFetch(replicas::RepairId),
     Digest,
@@ -253,8 +249,8 @@ impl Node {
                 self.coordinators.on_answer(op, version, body, &mut self.replicas, &world!(self, now));
             }
             Pending::Fetch(id) => self.first_thread().on_fetch_answer(id, version, payload, now),
-            Pending::Offsets { leader, key, asks_latest } => {
-                self.replicas.on_offsets_answer(leader, key, asks_latest, version, body, &world!(self, now));
+            Pending::Offsets(query) => {
+                self.replicas.on_offsets_answer(query, version, body, &world!(self, now));
             }
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
@@ -278,7 +274,7 @@ impl Node {
             Pending::Controller(purpose) => self.on_controller_failure(purpose, failure, now),
             Pending::Coordinators(op) => self.coordinators.on_failure(op, failure, &world!(self, now)),
             Pending::Fetch(id) => self.replicas.on_fetch_failure(id, failure, &world!(self, now)),
-            Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
+            Pending::Offsets(query) => self.replicas.on_offsets_failure(query.key),
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::RepairFetch(id) => {

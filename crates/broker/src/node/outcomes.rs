@@ -165,8 +165,8 @@ impl Node {
                     now,
                 );
             }
-            PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {
-                let pending = (Pending::Offsets { leader, key, asks_latest }, timeout_ms);
+            PeerRequest::ListOffsets { query, peer, request } => {
+                let pending = (Pending::Offsets(query), timeout_ms);
                 self.links.get_mut().request(&peer, Outgoing::within((4, 7), request), pending, now, effects);
             }
             PeerRequest::AlterPartition(asked, request) => {

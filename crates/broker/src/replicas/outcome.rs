@@ -12,6 +12,7 @@ use storage::compare::{Digest, DigestRefusal};
 
 use super::fetch::cold_reads::Reader;
 use super::fetch::fetch_plan::ReadyFetch;
+use super::following::responses::OffsetQuery;
 use super::leading::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use super::{FlushOf, Task};
@@ -49,9 +50,7 @@ pub(crate) enum PeerRequest {
         request: protocol::messages::DescribeClusterRequest,
     },
     ListOffsets {
-        leader: NodeId,
-        key: PartitionKey,
-        asks_latest: bool,
+        query: OffsetQuery,
         peer: Peer,
         request: ListOffsetsRequest<'static>,
     },

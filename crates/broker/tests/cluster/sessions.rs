@@ -48,3 +48,21 @@ fn a_partition_that_did_not_fit_into_a_response_is_in_the_next() {
     let (_, second) = cluster.fetch_in((id, 1), &[(topic, 0, 1)], 1);
     assert_eq!(second.iter().map(|(partition, _)| *partition).collect::<Vec<_>>(), [1]);
 }
+
+#[test]
+fn a_fetch_from_before_a_followers_restart_commits_nothing() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 2);
+    cluster.run(500);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let epoch = cluster.node(leader).expect("it runs").image().brokers[&protocol::NodeId(follower)].epoch;
+    cluster.paused.insert(follower);
+    cluster.produce_unreplicated(leader, topic, "a");
+    for (replica_epoch, high_watermark) in [(epoch - 1, 0), (epoch, 1)] {
+        let mut request = fetch_request(topic, 1);
+        (request.replica_state.replica_id, request.replica_state.replica_epoch) = (follower, replica_epoch);
+        cluster.ask(leader, ApiKey::Fetch, 17, &request);
+        assert_eq!(cluster.broker_status(leader).partitions[0].high_watermark, high_watermark);
+    }
+}

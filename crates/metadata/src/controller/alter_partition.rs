@@ -12,6 +12,9 @@ use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use super::{Controller, ControllerResult, Impairment, refused};
 use crate::image::Partition;
 
+/// This field marks a change whose earlier request has had no definite answer.
+pub const ISR_RETRY_TAG: u32 = 0x5a57;
+
 impl Controller {
     pub fn alter_partition(
         &mut self,
@@ -55,7 +58,16 @@ impl Controller {
         let number = proposal.partition_index;
         let refusal = |error: ErrorCode| {
             tracing::info!(%topic, partition = number, broker = broker.0, error = error.name(), "AlterPartition refused");
-            (PartitionData { partition_index: number, error_code: error as i16, ..Default::default() }, None)
+            // DIFFERS: when Zwirn refuses a retried ISR change as ineligible, it raises the partition epoch. The leader stops waiting for
+            // the follower, so the first request must not take effect later.
+            let is_fencing =
+                error == ErrorCode::IneligibleReplica && proposal.unknown_tags.get(ISR_RETRY_TAG).is_some();
+            let record = is_fencing.then(|| PartitionChangeRecord {
+                topic_id: topic,
+                partition_id: number,
+                ..Default::default()
+            });
+            (PartitionData { partition_index: number, error_code: error as i16, ..Default::default() }, record)
         };
         let Some(found) = self.image.topics.get(&topic) else { return refusal(ErrorCode::UnknownTopicId) };
         let Some(partition) = found.partitions.get(&number) else {

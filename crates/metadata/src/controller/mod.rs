@@ -72,6 +72,7 @@ use protocol::wire::{Str, Uuid};
 
 pub use activation::Bootstrap;
 pub use adoption::{AdoptedPartition, Adoption};
+pub use alter_partition::ISR_RETRY_TAG;
 pub use capacity::CapacityReport;
 pub use completeness::{INTACT_INCARNATIONS_TAG, LossReport};
 pub use create_topics::requested_partitions;

@@ -393,6 +393,20 @@ fn alter_partition_is_validated() {
 }
 
 #[test]
+fn a_refused_retry_fences_its_first_attempt() {
+    let mut cluster = Cluster::of_three();
+    cluster.create("t", 1, 3, &[]);
+    let all: Vec<_> = cluster.partition("t").isr.iter().map(|id| (*id, cluster.epoch(*id))).collect();
+    cluster.kill(all[2].0);
+    let before = cluster.partition("t");
+    for (tags, rise) in [(Default::default(), 0), (protocol::wire::UnknownTags::one(super::ISR_RETRY_TAG, &[]), 1)] {
+        let code = cluster.alter("t", &all, |request, _| request.topics[0].partitions[0].unknown_tags = tags);
+        let expected = Partition { partition_epoch: before.partition_epoch + rise, ..before.clone() };
+        assert_eq!((code, cluster.partition("t")), (ErrorCode::IneligibleReplica, expected));
+    }
+}
+
+#[test]
 fn controlled_shutdown_moves_leaders_and_waits_for_all_brokers() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 6, 3, &[]);

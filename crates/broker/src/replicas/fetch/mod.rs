@@ -12,12 +12,12 @@ pub(super) mod sessions;
 
 use locks::ReadGuard;
 use metadata::MetadataImage;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::{FetchRequest, ListOffsetsResponse};
 use protocol::time::Now;
 use protocol::wire::Records;
-use protocol::{NodeId, PartitionKey};
 use replication::{Partition, ReadRequest, ReadResult, Reader, RecordSource};
 use storage::{ColdRead, OutOfRange, Payload, ReadAnswer, ReadPlan};
 
@@ -265,15 +265,8 @@ impl Replicas {
         self.fetchers.source_answer(key, &self.table)
     }
 
-    pub fn on_offsets_answer(
-        &mut self,
-        leader: NodeId,
-        key: PartitionKey,
-        asks_latest: bool,
-        version: i16,
-        body: &[u8],
-        world: &World<'_>,
-    ) {
+    pub fn on_offsets_answer(&mut self, query: OffsetQuery, version: i16, body: &[u8], world: &World<'_>) {
+        let key = query.key;
         let response: Option<ListOffsetsResponse<'_>> = decode_all(body, version).ok();
         let part = response.as_ref().and_then(|r| r.topics.first()).and_then(|t| t.partitions.first());
         let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.partition && p.offset >= 0)
@@ -281,7 +274,7 @@ impl Replicas {
             return self.on_offsets_failure(key);
         };
         let truncation = self.fetchers.on_leader_offset(
-            OffsetQuery { leader, key, asks_latest },
+            query,
             part,
             &mut self.table,
             &mut self.purgatory,

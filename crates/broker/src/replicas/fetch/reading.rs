@@ -131,6 +131,12 @@ impl FetchReader<'_> {
         world: &World<'_>,
     ) {
         let (Reader::Follower { id, broker_epoch }, key) = (reader, partition.key) else { return };
+        // A late fetch from before a restart may name records that the follower has lost since (KIP-903).
+        if partition.has_later_fetch(id, broker_epoch)
+            && world.image.brokers.get(&id).is_none_or(|b| b.epoch != broker_epoch)
+        {
+            return;
+        }
         let moved = partition.on_follower_fetch(read, id, log_start, broker_epoch, world.now);
         if moved || self.purgatory.has_waiting_deletes(key) {
             agenda.touch(key);

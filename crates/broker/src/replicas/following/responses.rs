@@ -74,10 +74,12 @@ pub(crate) fn log_start_tags(log: &Log, is_for_tool: bool) -> UnknownTags {
 }
 
 /// A follower's ListOffsets request for the end or the start of its leader's log.
-pub(in crate::replicas) struct OffsetQuery {
+pub(crate) struct OffsetQuery {
     pub leader: NodeId,
     pub key: PartitionKey,
     pub asks_latest: bool,
+    /// The follower's leader epoch and log end. The response is outdated if either has changed.
+    position: (LeaderEpoch, Offset),
 }
 
 /// Appends the records of a fetch response. Work that needs a pause becomes a [`Notice`].
@@ -376,13 +378,19 @@ impl Fetchers {
             ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
         let request =
             ListOffsetsRequest { replica_id: world.config.node_id.0, topics: vec![topic], ..Default::default() };
-        outcomes.push(Outcome::Send(PeerRequest::ListOffsets { leader, key, asks_latest, peer, request }));
+        let query = OffsetQuery {
+            leader,
+            key,
+            asks_latest,
+            position: (partition.leader_epoch(), partition.log().end_offset()),
+        };
+        outcomes.push(Outcome::Send(PeerRequest::ListOffsets { query, peer, request }));
     }
 
     /// Returns the truncation that the leader's offset requires.
     pub fn on_leader_offset(
         &mut self,
-        OffsetQuery { leader, key, asks_latest }: OffsetQuery,
+        OffsetQuery { leader, key, asks_latest, position }: OffsetQuery,
         part: &ListOffsetsPartitionResponse,
         table: &mut ReplicaTable,
         purgatory: &mut Purgatory,
@@ -392,7 +400,9 @@ impl Fetchers {
     ) -> Option<Truncation> {
         let replica = table.get_mut(key).filter(|r| r.partition.followed_leader() == Some(leader))?;
         let (end, offset) = (replica.partition.log().end_offset(), Offset(part.offset));
-        if asks_latest && offset < end {
+        if position != (replica.partition.leader_epoch(), end) {
+            self.resume_fetching(leader, key, table, purgatory);
+        } else if asks_latest && offset < end {
             // An unclean election chose a leader with a shorter log.
             tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end.0, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
             let reason = replica.partition.divergence_reason(offset);
@@ -453,4 +463,30 @@ fn backoff_after(error: ErrorCode, topic: &str, partition: i32, backoff_ms: i64)
         tracing::warn!(topic = %topic, partition, error = error.name(), "the leader rejected the fetch");
     }
     backoff_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{append, at, config, key, table, world};
+
+    #[test]
+    fn an_outdated_log_end_of_the_leader_truncates_nothing() {
+        let (image, config, leader) = (metadata::MetadataImage::default(), config(""), NodeId(2));
+        let (mut table, mut fetchers) = (table(&config, &[&[1, 2]]), Fetchers::new(&config));
+        let partition = &mut append(&mut table, 0).partition;
+        let mut state = partition.state().clone();
+        (state.leader, state.leader_epoch) = (Some(leader), LeaderEpoch(3));
+        partition.apply(state, at(0)).unwrap();
+        for (epoch, end, truncates) in [(1, 1, false), (3, 0, false), (3, 1, true)] {
+            let query =
+                OffsetQuery { leader, key: key(0), asks_latest: true, position: (LeaderEpoch(epoch), Offset(end)) };
+            let response = ListOffsetsPartitionResponse { offset: 0, ..Default::default() };
+            let (purgatory, failures, outcomes) = &mut Default::default();
+            let world = world(&image, &config, 0);
+            let truncation =
+                fetchers.on_leader_offset(query, &response, &mut table, purgatory, failures, outcomes, &world);
+            assert_eq!(truncation.is_some(), truncates, "epoch {epoch}, log end {end}");
+        }
+    }
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
+use metadata::controller::ISR_RETRY_TAG;
 use metadata::image::BrokerRegistration;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use replication::{AlterOutcome, IsrChange, LaggingFollower, Partition};
 
@@ -44,6 +46,7 @@ fn proposal(partition_index: i32, change: &IsrChange) -> alter_partition_request
         leader_epoch: change.leader_epoch.0,
         new_isr_with_epochs: isr.collect(),
         partition_epoch: change.partition_epoch,
+        unknown_tags: if change.is_retry { UnknownTags::one(ISR_RETRY_TAG, &[]) } else { UnknownTags::default() },
         ..Default::default()
     }
 }

@@ -102,7 +102,17 @@ impl Replicas {
             world,
         );
         self.new.forget();
-        self.apply_partitions(self.changed_partitions(delta, world), world);
+        let changed = self.changed_partitions(delta, world);
+        // Under an outdated `min.insync.replicas`, a smaller ISR would let the high watermark pass the members of the ELR.
+        if delta.everything || !delta.configs.is_empty() {
+            self.new.forget_config();
+            for key in &changed {
+                let Some(partition) = self.table.partition_mut(*key) else { continue };
+                partition
+                    .raise_min_isr(self.new.config_of(&partition.topic, key.partition, world).0.min_insync_replicas);
+            }
+        }
+        self.apply_partitions(changed, world);
         self.make_logs(world);
     }
 
