@@ -171,6 +171,7 @@ impl AutoTopicCreation {
 
     pub fn check(&self) {
         assert!(self.unsent.is_empty(), "the node sends each request at once");
+        self.under_way.check();
         assert!(self.refused.keys().filter(|name| !is_system_topic(name)).count() <= TOPICS_MAX);
         self.streams.check();
     }

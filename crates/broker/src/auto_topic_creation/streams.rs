@@ -89,6 +89,7 @@ impl StreamsTopicCreation {
 
     pub fn check(&self) {
         assert!(self.unsent.is_none(), "the node sends each request at once");
+        self.under_way.check();
         assert!(self.failures.len() <= FAILURES_MAX);
     }
 }

@@ -43,6 +43,11 @@ impl CreationsUnderWay {
             self.weights.remove(client, weight);
         }
     }
+
+    pub fn check(&self) {
+        assert!(self.topics.keys().filter(|name| !is_system_topic(name)).count() <= WEIGHT_MAX);
+        assert_eq!(self.topics.values().map(|(_, weight)| weight).sum::<usize>(), self.weights.total());
+    }
 }
 
 #[cfg(test)]
@@ -60,6 +65,7 @@ mod tests {
             assert_eq!([0, -1].map(|number| creations.begin(light, &topic(number))), [false, true]);
             creations.end(&["0".to_owned()]);
             assert!(creations.begin(heavy, &topic(-2)));
+            creations.check();
         }
     }
 }
