@@ -81,3 +81,27 @@ fn tombstones_stay_until_a_running_replica_has_caught_up() {
     assert_eq!(cluster.alter_broker(leader, "", rate, None).0, ErrorCode::None);
     assert!(!has_key_after_passes(&mut cluster, late) && !has_key_after_passes(&mut cluster, leader));
 }
+
+#[test]
+fn a_follower_rejoins_a_short_isr_under_load_despite_a_throttle_or_long_fetches() {
+    let long_fetches = "replica.fetch.wait.max.ms=6000\nreplica.fetch.min.bytes=100000000\n";
+    for (settings, rate, bytes) in [("", Some("1"), 300_000), (long_fetches, None, 10)] {
+        let format = |_: &MemDisk| {};
+        let mut cluster = Cluster::configured(3, &["/data"], &format, settings);
+        cluster.run_until_ready();
+        let configs = [("min.insync.replicas", "3"), ("leader.replication.throttled.replicas", "*")];
+        let topic = cluster.create_topic_with(1, "t", 1, 3, &configs);
+        cluster.run(100);
+        let (leader, value) = (cluster.leader(topic), "x".repeat(bytes));
+        let late = leader % 3 + 1;
+        cluster.kill(late);
+        cluster.run_until("the ISR shrinks", |cluster| !cluster.partition(topic, 0).isr.contains(&late));
+        assert_eq!(cluster.alter_broker(leader, "", "leader.replication.throttled.rate", rate).0, ErrorCode::None);
+        (0..12).for_each(|_| cluster.produce_unreplicated(leader, topic, &value));
+        cluster.start(late);
+        cluster.run_until("the follower rejoins", |cluster| {
+            cluster.produce_unreplicated(leader, topic, "more");
+            cluster.partition(topic, 0).isr.contains(&late)
+        });
+    }
+}

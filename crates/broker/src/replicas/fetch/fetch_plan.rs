@@ -4,7 +4,7 @@
 use locks::Queue;
 use metadata::controller::DamagedPeers;
 use metadata::image::Topic;
-use protocol::{NodeId, PartitionKey};
+use protocol::{NodeId, Offset, PartitionKey};
 use replication::{FetchSession, Isolation, Partition, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
 use storage::LoadedRecords;
@@ -188,7 +188,7 @@ impl FetchPlanner<'_> {
                 None => Action::Absent,
                 // The name of a deleted topic is unknown, and so are its ACLs.
                 Some(_) if !rights.are_all() && !world.image.topics.contains_key(&key.topic_id) => Action::Absent,
-                Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
+                Some(replica) if self.is_throttled(replica, wait.reader, entry.offset) => Action::Throttle,
                 Some(replica) if self.pacer.holds_fetch(&replica.partition, wait.reader, entry.offset, world) => {
                     Action::Throttle
                 }
@@ -228,11 +228,12 @@ impl FetchPlanner<'_> {
         partition.nearest_follower(entry.offset, |id| is_near(id) && !is_damaged(id))
     }
 
-    fn is_throttled(&self, replica: &Replica, reader: Reader) -> bool {
+    fn is_throttled(&self, replica: &Replica, reader: Reader, offset: Offset) -> bool {
         let Reader::Follower { id, .. } = reader else { return false };
         replica.throttled().leading
             && self.throttles.leader_is_exceeded()
             && !replica.partition.state().isr.contains(&id)
+            && !is_awaited(&replica.partition, reader, offset)
     }
 
     fn cold_reads(&self, wait: &FetchWait, plan: &FetchPlan, world: &World<'_>) -> ReadQueries {
@@ -273,9 +274,12 @@ impl FetchPlanner<'_> {
             return true;
         }
         let mut bytes = 0u64;
+        let has_awaited_reader = |part: &PlannedPartition| {
+            self.table.partition(part.key).is_some_and(|p| is_awaited(&p, wait.reader, part.entry.offset))
+        };
         plan.partitions.iter().filter(|part| part.action != Action::Throttle).any(|part| {
             bytes = bytes.saturating_add(self.readable_bytes(part, wait, wait.min_bytes));
-            bytes >= wait.min_bytes
+            bytes >= wait.min_bytes || (bytes > 0 && has_awaited_reader(part))
         })
     }
 
@@ -336,6 +340,13 @@ impl FetchPlanner<'_> {
         self.end_wait(id, &wait);
         Some(ReadyFetch { wait, plan: Some(plan) })
     }
+}
+
+/// Whether the reader is a follower that has reached a high watermark which stands still until it rejoins the ISR. It has to reach the
+/// log end first (rule 7), so neither a throttle nor its `min_bytes` may hold it back.
+fn is_awaited(partition: &Partition, reader: Reader, offset: Offset) -> bool {
+    let Reader::Follower { id, .. } = reader else { return false };
+    partition.is_under_min_isr() && offset >= partition.high_watermark() && !partition.state().isr.contains(&id)
 }
 
 /// The records that a worker has read for this partition, unless the log or the reader has moved since.
