@@ -57,6 +57,8 @@ pub trait Shard {
     /// Whether a shard that is loaded below `min.insync.replicas` serves before its log is committed. That is safe only if no
     /// decision rests on a record that a later leader may lack.
     const SERVES_UNCOMMITTED_LOG: bool = false;
+    /// A load replays this much of the log in one turn, so that a large log does not stall the node.
+    const LOAD_STEP_BYTES: u32 = 1 << 20;
 
     /// Applies a record that an earlier coordinator wrote. `producer_id` is set if the record is transactional.
     fn replay(

@@ -13,9 +13,6 @@ use storage::{AbortedTxn, Log, ReadAnswer, RecordQuery};
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{ReadResults, Reader, Replicas};
 
-/// The maximum number of bytes that a shard replays per turn, so that a large log does not stall the node.
-const LOAD_BYTES_PER_TURN: u32 = 1 << 20;
-
 pub(super) struct ShardLoad {
     key: PartitionKey,
     /// The next offset to replay.
@@ -110,7 +107,7 @@ impl ShardLoad {
         }
         let with_aborted = self.open_transactions.is_some();
         let query =
-            RecordQuery { offset: from, upto: end, bytes_max: LOAD_BYTES_PER_TURN, with_aborted, with_bytes: true };
+            RecordQuery { offset: from, upto: end, bytes_max: S::LOAD_STEP_BYTES, with_aborted, with_bytes: true };
         let Some(read) = replica.log().cold_read(query) else {
             // Retention has advanced the log start offset.
             self.next = replica.log().log_start_offset().max(from + 1);

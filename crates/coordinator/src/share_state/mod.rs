@@ -6,6 +6,7 @@
 //! it still needs.
 
 mod batches;
+mod rewrites;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset};
 
+use self::rewrites::Rewrites;
 use self::state::{PartitionState, Update, snapshot_record};
 pub use self::types::*;
 use self::writes::Writes;
@@ -59,6 +61,7 @@ pub struct ShareStateShard {
     config: ShareStateConfig,
     states: BTreeMap<SharePartitionKey, PartitionState>,
     writes: Writes,
+    rewrites: Rewrites,
     /// The next record is at this offset or above it.
     position: Offset,
     /// The first offset that was needed at the last pruning, and the write that must be committed before that holds.
@@ -71,8 +74,8 @@ pub struct ShareStateShard {
 /// Each share partition may always have this many ranges.
 const INCLUDED_BATCHES: usize = 16;
 const BATCH_BYTES: usize = 32;
-/// The stored codes of acknowledged and archived records.
-const FINISHED_STATES: [i8; 2] = [2, 4];
+/// Each write copies its partition's ranges. A leader has at most 20,000, but does not store the gaps between finished ones.
+const BATCHES_MAX: usize = 50_000;
 
 fn invalid(message: &'static str) -> StateError {
     StateError { code: ErrorCode::InvalidRequest, message }
@@ -84,6 +87,7 @@ impl ShareStateShard {
             config,
             states: BTreeMap::new(),
             writes: Writes::default(),
+            rewrites: Rewrites::default(),
             position: Offset::ZERO,
             next_prunable: None,
             prunable: None,
@@ -252,20 +256,23 @@ impl ShareStateShard {
     }
 
     /// Returns how much a write adds to [`ShareStateShard::extra_bytes`]. The result is exact only if it may exceed `room`. A small
-    /// write that only finishes the oldest records counts as nothing, because the next write drops them.
+    /// write that only finishes the oldest records counts as nothing, because the next write drops them. A write that leaves
+    /// its partition with too many ranges counts as `usize::MAX`.
     pub fn growth(&self, key: &SharePartitionKey, write: &StateWrite, room: usize) -> usize {
         let Some(state) = self.states.get(key) else { return 0 };
         let (start_offset, before) = (state.start_offset.max(write.start_offset), state.batches.len());
-        let growth = |after: usize| after.saturating_sub(before.max(INCLUDED_BATCHES)) * BATCH_BYTES;
+        let growth = |after: usize| match after.saturating_sub(before.max(INCLUDED_BATCHES)) {
+            1.. if after > BATCHES_MAX => usize::MAX,
+            more => more * BATCH_BYTES,
+        };
         let at_most = growth(before + 2 * write.batches.len());
         if at_most <= room {
             return at_most;
         }
-        let after = batches::combine(&state.batches, &write.batches, start_offset).len();
-        let is_finished = |batch: &StateBatch| FINISHED_STATES.contains(&batch.delivery_state);
+        let after = batches::update(&state.batches, &write.batches, start_offset).len();
         let is_next = |pair: &[StateBatch]| pair[0].last_offset.checked_add(1) == Some(pair[1].first_offset);
         let finishes_start = write.batches.first().is_some_and(|first| first.first_offset <= start_offset)
-            && write.batches.iter().all(is_finished)
+            && write.batches.iter().all(batches::is_finished)
             && write.batches.windows(2).all(is_next);
         if finishes_start && after <= before + INCLUDED_BATCHES { 0 } else { growth(after) }
     }
@@ -288,9 +295,7 @@ impl ShareStateShard {
     /// Deletes the state of all groups for the topics that `is_deleted` selects. A topic that the metadata merely lacks keeps its
     /// state, because it may be adopted again.
     pub fn delete_topics(&mut self, is_deleted: impl Fn(Uuid) -> bool) {
-        for (key, _) in self.states.extract_if(.., |key, _| is_deleted(key.topic)) {
-            self.writes.append(snapshot_record(&key, None));
-        }
+        self.rewrites.add(self.states.extract_if(.., |key, _| is_deleted(key.topic)).map(|(key, _)| key));
     }
 
     /// Returns an offset below which the owner should delete the log's records.
@@ -310,14 +315,12 @@ impl ShareStateShard {
 
     /// Rewrites the old snapshots, which would otherwise keep the log from being pruned. An idle shard writes nothing.
     fn snapshot_cold_states(&mut self, now: Now) {
-        if self.states.values().all(PartitionState::is_cold) {
+        if !self.rewrites.is_empty() || self.states.values().all(PartitionState::is_cold) {
             return;
         }
-        for (key, state) in &mut self.states {
-            if now.wall_ms.saturating_sub(state.written_ms) >= self.config.cold_snapshot_interval_ms {
-                self.writes.append(state.take_snapshot(key, self.position, now.wall_ms));
-            }
-        }
+        let written_ms_max = now.wall_ms.saturating_sub(self.config.cold_snapshot_interval_ms);
+        let old = self.states.iter().filter(|(_, state)| state.written_ms <= written_ms_max);
+        self.rewrites.add(old.map(|(key, _)| key.clone()));
     }
 }
 
@@ -326,6 +329,8 @@ impl Shard for ShareStateShard {
     type World<'a> = ();
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
     const BASE_SEQUENCE: i32 = 0;
+    /// A small update can take as long as a copy of its partition's ranges.
+    const LOAD_STEP_BYTES: u32 = 64 << 10;
 
     fn replay(&mut self, _: Option<i64>, key: &[u8], value: Option<&[u8]>, _: Now) -> Result<(), ReplayError> {
         let record = RawRecord::new(key, value)?;
@@ -367,6 +372,7 @@ impl Shard for ShareStateShard {
 
     fn on_committed(&mut self, ticket: Ticket, _: Now) {
         self.writes.on_committed(ticket);
+        self.rewrites.on_committed(ticket);
         if let Some((_, waits_for)) = &mut self.next_prunable {
             waits_for.take_if(|last| *last <= ticket);
         }
@@ -381,7 +387,8 @@ impl Shard for ShareStateShard {
     }
 
     fn next_deadline(&self) -> i64 {
-        self.writes.next_deadline().min(self.prune_due_ms).min(self.cold_snapshot_due_ms)
+        let timers_ms = self.prune_due_ms.min(self.cold_snapshot_due_ms);
+        self.writes.next_deadline().min(self.rewrites.next_deadline()).min(timers_ms)
     }
 
     fn tick(&mut self, (): &(), now: Now) {
@@ -390,6 +397,7 @@ impl Shard for ShareStateShard {
             self.cold_snapshot_due_ms = now.mono_ms + self.config.cold_snapshot_interval_ms;
             self.snapshot_cold_states(now);
         }
+        self.rewrites.step(&mut self.states, &mut self.writes, self.position, now);
         if now.mono_ms >= self.prune_due_ms {
             self.prune_due_ms = now.mono_ms + self.config.prune_interval_ms;
             self.prune();

@@ -5,8 +5,7 @@ use protocol::messages::{ShareSnapshotKey, ShareSnapshotValue, ShareUpdateKey, S
 use protocol::messages::{share_snapshot_value, share_update_value};
 use protocol::{LeaderEpoch, Offset};
 
-use super::batches::combine;
-use super::{SharePartitionKey, StateBatch};
+use super::{SharePartitionKey, StateBatch, batches};
 use crate::records::{Record, record};
 
 /// Converts state batches from the type that the codec generates for a message, or to it. `$rest` has that type's other fields.
@@ -99,7 +98,7 @@ impl PartitionState {
             leader_epoch,
             start_offset,
             delivery_complete_count: value.delivery_complete_count,
-            batches: combine(&convert_batches!(value.state_batches => StateBatch), &[], start_offset),
+            batches: batches::update(&[], &convert_batches!(value.state_batches => StateBatch), start_offset),
             created_ms: value.create_timestamp,
             written_ms: value.write_timestamp,
             fencing_epoch: self.fencing_epoch.max(leader_epoch),
@@ -124,7 +123,7 @@ impl PartitionState {
             self.start_offset = update.start_offset;
         }
         self.delivery_complete_count = update.delivery_complete_count;
-        self.batches = combine(&self.batches, &update.batches, self.start_offset);
+        self.batches = batches::update(&self.batches, &update.batches, self.start_offset);
         self.updates = self.updates.saturating_add(1);
     }
 

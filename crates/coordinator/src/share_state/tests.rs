@@ -3,7 +3,7 @@
 use faults::Fault;
 use protocol::records::{Batches, Scratch};
 
-use super::batches::combine;
+use super::batches::{combine, update};
 use super::*;
 use crate::records::Record;
 use crate::tests::TestCluster;
@@ -126,6 +126,7 @@ fn combined_batches_have_the_strongest_state_of_each_offset() {
     for _ in 0..2_000 {
         let (stored, added, start) = (random_batches(&mut rng), random_batches(&mut rng), Offset(rng.i64(-1..8)));
         let combined = combine(&stored, &added, start);
+        assert_eq!(update(&combine(&stored, &[], Offset::NONE), &added, start), combined);
         for offset in (0..20).map(Offset) {
             let expected = at(&stored, offset).max(at(&added, offset)).filter(|_| offset >= start);
             assert_eq!(at(&combined, offset), expected, "offset {offset} of {stored:?} and {added:?} from {start}");
@@ -137,6 +138,55 @@ fn combined_batches_have_the_strongest_state_of_each_offset() {
     }
     let extreme = [batch(i64::MIN, i64::MAX, 0, 1)];
     assert_eq!(combine(&extreme, &extreme, Offset::NONE), extreme);
+    assert_eq!(update(&extreme, &extreme, Offset::NONE), extreme);
+}
+
+#[test]
+fn alternating_outcomes_behind_an_open_record_take_few_ranges() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    h.call(0, StateRequest::Write(write(0, 0, &[batch(0, 0, 0, 1)]))).unwrap();
+    for first in [1, 4_001, 4_001] {
+        for (parity, state) in [(0, 4), (1, 2)] {
+            let offsets = (first + parity..first + 4_000).step_by(2);
+            let batches: Vec<_> = offsets.map(|at| batch(at, at, state, 1 + parity as i16)).collect();
+            h.call(0, StateRequest::Write(write(0, 0, &batches))).unwrap();
+        }
+    }
+    let expected = (0, vec![batch(0, 0, 0, 1), batch(1, 8_000, 4, 2)]);
+    assert_eq!(h.read(0, 0), expected);
+    h.fail_over();
+    assert_eq!(h.read(0, 0), expected);
+    let scattered: Vec<_> = (0..BATCHES_MAX as i64).map(|at| batch(9_000 + 2 * at, 9_000 + 2 * at, 2, 1)).collect();
+    let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
+    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 1 << 30), usize::MAX);
+}
+
+#[test]
+fn cold_snapshots_and_tombstones_are_written_in_steps_that_wait_for_their_commit() {
+    let mut h = Harness::new();
+    for group in 0..200 {
+        let key = SharePartitionKey { group: format!("{group:1000}").into(), topic: h.topic, partition: 0 };
+        h.shard.handle(&key, &initialize(1, 0), &h.cluster, Token(0), h.now);
+    }
+    h.commit();
+    for deletes in [false, true] {
+        let before = h.log.len();
+        h.shard.delete_topics(|_| deletes);
+        for _ in 0..3 {
+            h.advance(INTERVAL_MS);
+            h.drain();
+        }
+        assert!((1..50).contains(&(h.log.len() - before)), "{} records", h.log.len() - before);
+        h.commit();
+        while h.shard.next_deadline() < h.now.mono_ms + 1_000 {
+            h.advance(100);
+            h.commit();
+        }
+        assert_eq!(h.log.len() - before, 200);
+        h.fail_over();
+        assert_eq!(h.shard.states.len(), if deletes { 0 } else { 200 });
+    }
 }
 
 #[test]

@@ -35,12 +35,15 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    pub fn append(&mut self, record: Record) {
-        self.batch_bytes += record.key.len() + record.value.as_ref().map_or(0, Vec::len);
+    /// Returns the record's size.
+    pub fn append(&mut self, record: Record) -> usize {
+        let bytes = record.key.len() + record.value.as_ref().map_or(0, Vec::len);
+        self.batch_bytes += bytes;
         self.batch.push(record);
         if self.batch_bytes >= BATCH_BYTES_MAX {
             self.close_batch();
         }
+        bytes
     }
 
     fn close_batch(&mut self) {

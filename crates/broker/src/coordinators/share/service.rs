@@ -100,12 +100,15 @@ impl StateService {
             self.used_bytes += growth;
         } else if self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
             self.warned_ms = Some(now_ms);
-            tracing::warn!(
-                group = &*key.group,
-                largest_group = self.largest_group(),
-                "the share coordinator refused a write: the ranges of all groups have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
-                limit >> 20
-            );
+            let why = match growth {
+                usize::MAX => "its partition has too many ranges behind an unfinished record".to_owned(),
+                _ => format!(
+                    "the ranges of all groups have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
+                    limit >> 20
+                ),
+            };
+            let (group, largest_group) = (&*key.group, self.largest_group());
+            tracing::warn!(group, largest_group, "the share coordinator refused a write: {why}");
         }
         growth <= room
     }
