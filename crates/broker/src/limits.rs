@@ -276,6 +276,11 @@ impl MemoryLedger {
         self.by_client.get(&client).copied().unwrap_or(0)
     }
 
+    /// The number of clients that hold memory.
+    pub fn clients(&self) -> usize {
+        self.by_client.len()
+    }
+
     /// The most that one client holds.
     pub fn largest(&self) -> usize {
         self.by_client.values().copied().max().unwrap_or(0)

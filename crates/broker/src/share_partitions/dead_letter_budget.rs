@@ -11,6 +11,10 @@ use crate::limits::{ClientKey, MemoryLedger};
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// No read of a client begins while its operations may hold this much.
 const CLIENT_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
+/// Operations can wait for a remote store or another broker for many seconds. Beyond [`MEMORY_BYTES_MAX`], a client that holds nothing
+/// may therefore begin one read of at most this size, while fewer than [`RESERVE_CLIENTS`] hold memory.
+const RESERVE_READ_BYTES: usize = 4 << 20;
+const RESERVE_CLIENTS: usize = 16;
 /// A client's turn ends after this many reads, or when it reaches [`CLIENT_BYTES_MAX`].
 const TURN_READS: u64 = 16;
 /// A client's turn on the worker ends after this many bytes, to which each encoding adds [`ENCODING_BYTES_MIN`] at least.
@@ -25,8 +29,8 @@ pub(super) struct DeadLetterBudget {
     reserved: MemoryLedger,
     /// The client and the bytes of each running operation, by its id.
     reservations: BTreeMap<u64, (ClientKey, usize)>,
-    /// The share partitions that wait for memory.
-    waiting: ClientQueues<CacheKey>,
+    /// The share partitions that wait for memory, each with the size of its read.
+    waiting: ClientQueues<(CacheKey, usize)>,
     reads: u64,
     /// The worker also validates producers' batches, so it gets one encoding at a time.
     encodings: ClientQueues<(u64, DeadLetterEncoding)>,
@@ -40,20 +44,20 @@ impl DeadLetterBudget {
     }
 
     fn next_client(&self) -> Option<ClientKey> {
-        let has_room = |client: &ClientKey| self.reserved.held_by(*client) < CLIENT_BYTES_MAX;
-        self.waiting
-            .iter()
-            .map(|(client, _)| client)
-            .find(has_room)
-            .filter(|_| self.reserved.total() < MEMORY_BYTES_MAX)
+        let has_room =
+            |(client, queue): &(ClientKey, &VecDeque<(CacheKey, usize)>)| match self.reserved.held_by(*client) {
+                held if self.reserved.total() < MEMORY_BYTES_MAX => held < CLIENT_BYTES_MAX,
+                held => held == 0 && queue[0].1 <= RESERVE_READ_BYTES && self.reserved.clients() < RESERVE_CLIENTS,
+            };
+        self.waiting.iter().find(has_room).map(|(client, _)| client)
     }
 
-    pub fn wait(&mut self, client: ClientKey, key: CacheKey) {
-        self.waiting.update(client, |queue| queue.push_back(key));
+    pub fn wait(&mut self, client: ClientKey, key: CacheKey, bytes: usize) {
+        self.waiting.update(client, |queue| queue.push_back((key, bytes)));
     }
 
     pub fn stop_waiting(&mut self, key: CacheKey) {
-        self.waiting.retain(|waiting| *waiting != key);
+        self.waiting.retain(|(waiting, _)| *waiting != key);
     }
 
     /// Returns the next share partition that may begin a read.
@@ -63,7 +67,7 @@ impl DeadLetterBudget {
         if self.reads.is_multiple_of(TURN_READS) {
             self.waiting.end_turn(client);
         }
-        self.waiting.update(client, VecDeque::pop_front)
+        self.waiting.update(client, VecDeque::pop_front).map(|(key, _)| key)
     }
 
     pub fn reserve(&mut self, client: ClientKey, operation: u64, bytes: usize) {
@@ -130,17 +134,18 @@ mod tests {
     }
 
     #[test]
-    fn a_client_waits_for_two_operations_of_another_at_most() {
+    fn a_small_read_passes_another_client_and_a_large_one_waits_for_two_operations() {
         let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into()));
         let key = |group| (PartitionKey::new(Default::default(), 0), group);
-        for (bytes, expected_waits) in [(1 << 20, 0), (MEMORY_BYTES_MAX, 2)] {
+        let (small, large) = (1 << 20, MEMORY_BYTES_MAX);
+        for (bytes, light_bytes, expected_waits) in [(small, large, 0), (large, small, 0), (large, large, 2)] {
             let mut budget = DeadLetterBudget::default();
-            (1..1_000).for_each(|group| budget.wait(heavy, key(group)));
+            (1..1_000).for_each(|group| budget.wait(heavy, key(group), bytes));
             while let Some((_, group)) = budget.admit() {
                 budget.reserve(heavy, group, bytes);
             }
             assert!(!budget.has_work());
-            budget.wait(light, key(0));
+            budget.wait(light, key(0), light_bytes);
             let mut waits = 0;
             loop {
                 match budget.admit() {

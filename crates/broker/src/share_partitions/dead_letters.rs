@@ -150,8 +150,18 @@ impl SharePartitions {
         }
         if matches!(queue.step, Step::Idle) && !queue.letters.is_empty() {
             queue.step = Step::Waiting;
-            self.dead_letter_budget.wait(cached.client, key);
+            let client = cached.client;
+            self.dead_letter_budget.wait(client, key, self.read_reservation(key, world));
         }
+    }
+
+    /// The memory that a share partition's next read and its dead letters may take.
+    fn read_reservation(&self, key: CacheKey, world: &World<'_>) -> usize {
+        let cached = &self.partitions[&key];
+        let batch_bytes_max = |topic: &str| topic_config(world.image, world.config, topic).max_message_bytes;
+        let limit =
+            batch_bytes_max(&cached.topic).max(batch_bytes_max(&self.groups[&key.1].settings.dead_letter_topic));
+        (limit.unsigned_abs().max(READ_BYTES) as usize).max(cached.dead_letters.large_batch_bytes)
     }
 
     /// Begins the reads that there is memory for, and the next encoding.
@@ -188,15 +198,16 @@ impl SharePartitions {
     /// A group that copies nothing reads the log too, because only the log says which offsets have records.
     fn read_originals(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
         self.finish_step(key);
-        let Some(target) = self.target_or_fail(key, world) else { return };
+        if self.target_or_fail(key, world).is_none() {
+            return;
+        }
+        let bytes = self.read_reservation(key, world);
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
         let (client, queue, log) = (cached.client, &mut cached.dead_letters, partition.log());
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
         let upto = if queue.unreadable_since_ms.is_some() { Offset::MAX } else { end };
         let query = RecordQuery { offset, upto, bytes_max: READ_BYTES, with_aborted: false, with_bytes: true };
-        let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
-        let bytes = (batch_bytes_max.max(READ_BYTES) as usize).max(target.bytes_max).max(queue.large_batch_bytes);
         let Some(query) = ReadQuery::of(log, query, |read| read.with_batches_up_to(bytes)) else {
             let end = if offset < log.log_start_offset() { log.log_start_offset() } else { end };
             queue.unreadable_since_ms = None;
