@@ -49,7 +49,9 @@ fn computing() -> Vec<Stage> {
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
-            for (workload, seeds) in [("streams", "6"), ("replacement", "8"), ("share", "8"), ("tiered", "5")] {
+            for (workload, seeds) in
+                [("streams", "6"), ("replacement", "8"), ("share", "8"), ("tiered", "5"), ("late-messages", "16")]
+            {
                 simulate(root, &["--workload", workload, "--seeds", seeds])?;
             }
             // A follower of the quorum has to truncate while a sync is pending.

@@ -170,7 +170,8 @@ impl Partition {
                 }
                 // DIFFERS: a leader stops waiting for a lagging follower only when the metadata log has the smaller ISR, because the log may
                 // raise `min.insync.replicas` first and put that follower in the ELR. Writes with `acks=all` wait while those metadata are late.
-                if partition_epoch > state_epoch && before.iter().any(|id| !isr.contains(id)) {
+                let is_shrink = partition_epoch > state_epoch && before.iter().any(|id| !isr.contains(id));
+                if is_shrink && !self.settings.planted.shrink_before_metadata.is_on() {
                     return false;
                 }
                 leader.pending = None;

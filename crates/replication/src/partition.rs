@@ -29,6 +29,8 @@ pub struct PlantedFaults {
     pub truncate_to_high_watermark: Fault,
     /// A follower joins the ISR with its first fetch, however far behind.
     pub join_isr_without_catching_up: Fault,
+    /// The leader drops a follower when the controller responds, and does not wait for the metadata log.
+    pub shrink_before_metadata: Fault,
     /// A follower never truncates records that its leader lacks.
     pub ignore_divergence: Fault,
     /// Sequence numbers of idempotent producers are not checked.

@@ -19,6 +19,7 @@ mod extreme_requests;
 mod faults;
 mod forbidden;
 mod hot_paths;
+mod late_messages;
 mod membership;
 mod mutations;
 mod network;
@@ -47,7 +48,7 @@ use crate::mutations::MUTATIONS;
 const USAGE: &str = "\
 usage: simulator --seed N [--print]    runs one seed and prints its digest and violations
        simulator --seeds N [--from M]  runs N seeds and lists those that fail
-                 [--workload NAME]     takes them from the runs with a streams or share group, a broker's replacement or tiered storage
+                 [--workload NAME]     takes them from the runs of one workload: streams, share, replacement, tiered or late-messages
        simulator --mutation NAME       enables a deliberate bug and expects its checker to report it (with --seed N: in that run)
        simulator --mutations           does that for every mutation
        simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
@@ -139,9 +140,10 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "share" => share::SEEDS.start,
                     "replacement" => replacement::SEEDS.start,
                     "tiered" => tiered::SEEDS.start,
+                    "late-messages" => late_messages::SEEDS.start,
                     other => {
                         return Err(format!(
-                            "unknown workload {other}; the workloads are streams, share, replacement and tiered"
+                            "unknown workload {other}; the workloads are streams, share, replacement, tiered and late-messages"
                         ));
                     }
                 });

@@ -6,6 +6,7 @@ use faults::Fault;
 
 use crate::checkers::Checker;
 use crate::drills::Drill;
+use crate::late_messages;
 use crate::plan::{Extra, Plan};
 use crate::share::Pace;
 use crate::tiered::{self, Removal};
@@ -77,6 +78,10 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("join-isr-without-catching-up", 120, |m| m.replication.join_isr_without_catching_up = Fault::ON)
         .in_runs(|plan| plan.extra == Extra::None)
         .reported_by(LOST_RECORDS),
+    Mutation::new("shrink-before-metadata", 100, |m| m.replication.shrink_before_metadata = Fault::ON)
+        .in_runs(|plan| PLAIN_LOGS(plan) && plan.changes_min_isr())
+        .starting_at(late_messages::SEEDS.start)
+        .reported_by(&[Checker::Candidates]),
     // The follower never rejoins the ISR. A drill waits for that itself.
     Mutation::new("ignore-divergence", 40, |m| m.replication.ignore_divergence = Fault::ON)
         .reported_by(&[Checker::Drill, Checker::Liveness]),

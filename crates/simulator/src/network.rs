@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use broker::{ConnId, LinkId};
 
+use crate::late_messages::{LateMessages, MessageKind};
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PipeId(pub u64);
 
@@ -95,6 +97,8 @@ pub struct Pipe {
     pub port: u16,
     /// For each end: the packets lost in a row, and the time of the next retransmission.
     losses: [(u32, i64); 2],
+    /// The API of the latest request.
+    api_key: i16,
 }
 
 #[derive(Default)]
@@ -103,6 +107,7 @@ pub struct Network {
     pub delay_ms: (i64, i64),
     cut: BTreeSet<(Machine, Machine)>,
     pub impairments: Vec<Impairment>,
+    pub late: LateMessages,
     pipe_next: u64,
 }
 
@@ -117,13 +122,38 @@ impl Network {
     }
 
     pub fn is_fully_connected(&self) -> bool {
-        self.cut.is_empty() && self.impairments.is_empty()
+        self.cut.is_empty() && self.impairments.is_empty() && !self.late.is_active
     }
 
     /// Whether a fault affects the traffic between this node and another one.
     pub fn is_impaired(&self, id: Machine) -> bool {
         self.cut.iter().any(|(a, b)| *a != CLIENTS && (*a == id || *b == id))
             || self.impairments.iter().any(|impairment| impairment.concerns(id))
+            || self.late.is_active
+    }
+
+    /// Queues an item for one end. Returns false if the connection is gone. A late message holds back all that follow it.
+    pub fn send(&mut self, id: PipeId, side: usize, item: Item, now_ms: i64) -> bool {
+        let Some(pipe) = self.pipes.get_mut(&id) else { return false };
+        if let Item::Frame(frame) = &item
+            && !pipe.machines.contains(&CLIENTS)
+        {
+            let is_request = side == 1;
+            if is_request {
+                pipe.api_key = i16::from_be_bytes([frame[0], frame[1]]);
+            }
+            if let Some(ms) = self.late.delay_ms(MessageKind { port: pipe.port, api_key: pipe.api_key, is_request }) {
+                pipe.losses[side].1 = pipe.losses[side].1.max(now_ms + ms);
+            }
+        }
+        pipe.queues[side].push_back(item);
+        true
+    }
+
+    /// Releases the late messages, and delays no further ones.
+    pub fn end_delays(&mut self) {
+        self.late.is_active = false;
+        self.pipes.values_mut().for_each(|pipe| pipe.losses = [(0, 0); 2]);
     }
 
     /// Whether the next item for this end of the connection has to wait.
@@ -175,6 +205,7 @@ impl Network {
             machines: [from.machine(), target],
             port,
             losses: [(0, 0); 2],
+            api_key: -1,
         };
         self.pipes.insert(id, pipe);
         id

@@ -7,6 +7,7 @@ use crate::client::{Client, LEDGER, OUTPUT, PARTITIONS, Role, TOPIC};
 use crate::consumer::Consumer;
 use crate::creator::Creator;
 use crate::drills::{DRILLS, Drill};
+use crate::late_messages::{self, MinIsrChanger};
 use crate::membership::{Membership, Protocol, streams};
 use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
@@ -73,7 +74,8 @@ impl Plan {
             let extra = if plan.choice(21, 3) == 0 { Extra::None } else { Extra::Transactions };
             return Plan { reassignments, extra, has_long_client_timeouts: reassignments, ..plan };
         }
-        let is_share = share::SEEDS.contains(&seed);
+        let is_late = late_messages::SEEDS.contains(&seed);
+        let is_share = share::SEEDS.contains(&seed) || (is_late && seed.is_multiple_of(4));
         let has_records = is_share || !seed.is_multiple_of(4);
         let extra = match seed / 4 % 4 {
             _ if is_share => Extra::Share,
@@ -99,6 +101,9 @@ impl Plan {
 
     /// The file sets neither the session timeout nor the lag time, so the controller evacuates brokers early.
     pub fn has_default_timeouts(&self) -> bool {
+        if self.has_late_messages() {
+            return self.seed % 7 == 1;
+        }
         matches!(self.seed % 7, 1 | 2 | 4) && !self.replaces_brokers() && self.tiered().is_none()
     }
 
@@ -108,7 +113,7 @@ impl Plan {
             self.has_default_timeouts() && self.has_records && !self.reassignments && self.extra != Extra::Share;
         // Three of every 14 seeds have one.
         let number = self.seed / 14 * 3 + self.seed % 7 / 2;
-        has_drill.then(|| DRILLS[number as usize % DRILLS.len()])
+        (has_drill && !self.has_late_messages()).then(|| DRILLS[number as usize % DRILLS.len()])
     }
 
     /// Nodes authenticate to each other.
@@ -123,6 +128,7 @@ impl Plan {
             && !self.has_streams()
             && self.tiered().is_none()
             && !self.replaces_brokers()
+            && !self.has_late_messages()
             && self.extra != Extra::Share
     }
 
@@ -134,6 +140,16 @@ impl Plan {
     /// The controller replaces absent brokers, and [`replacement`] injects the faults.
     pub fn replaces_brokers(&self) -> bool {
         replacement::SEEDS.contains(&self.seed)
+    }
+
+    /// Single messages between nodes are delayed, and [`late_messages`] injects the faults.
+    pub fn has_late_messages(&self) -> bool {
+        late_messages::SEEDS.contains(&self.seed)
+    }
+
+    /// A client keeps changing `min.insync.replicas`.
+    pub fn changes_min_isr(&self) -> bool {
+        self.has_late_messages() && self.choice(23, 2) == 0
     }
 
     /// The topics are tiered, and [`tiered`] injects the faults.
@@ -239,6 +255,9 @@ impl Plan {
             // super user.
             let new = if self.has_authorizer() { Client::super_user } else { Client::new };
             world.add_client(new(Role::Reassigner(Reassigner::new(seed)), NODES, seed + 30));
+        }
+        if self.changes_min_isr() {
+            world.add_client(Client::new(Role::MinIsrChanger(MinIsrChanger::new(seed)), NODES, seed + 35));
         }
         match self.extra {
             Extra::None => {}

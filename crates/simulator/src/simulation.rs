@@ -10,6 +10,7 @@ use crate::checkers::{Checker, Violations};
 use crate::client::{Client, PARTITIONS, Role, TOPIC};
 use crate::drills;
 use crate::faults::Faults;
+use crate::late_messages;
 use crate::membership::{Protocol, streams};
 use crate::mutations::Mutation;
 use crate::plan::{LOOP_GROUP, Plan};
@@ -19,7 +20,7 @@ use crate::tiered::{self, ARCHIVE};
 use crate::world::World;
 
 pub const NODES: i32 = 3;
-const FAULTS_MS: i64 = 30_000;
+pub const FAULTS_MS: i64 = 30_000;
 /// The time that the cluster has to recover after the last fault.
 pub const RECOVERY_MS: i64 = 60_000;
 const STARTUP_MS: i64 = 20_000;
@@ -55,6 +56,7 @@ pub fn run(seed: u64, mutation: Option<&Mutation>, is_printed: bool) -> Outcome 
     world.net.delay_ms = plan.latency_ms().unwrap_or(world.net.delay_ms);
     world.checkers.acknowledged.is_compacted = plan.is_compacted;
     world.checkers.replicas.is_compacted = plan.is_compacted;
+    world.checkers.candidates.is_enabled = plan.has_late_messages();
     plan.populate(&mut world);
     if !plan.has_records {
         // Very slow disks expose code that does not wait for a flush.
@@ -72,6 +74,8 @@ pub fn run(seed: u64, mutation: Option<&Mutation>, is_printed: bool) -> Outcome 
         replacement::run(&mut world, seed)
     } else if let Some(scenario) = plan.tiered() {
         tiered::run(&mut world, &plan, scenario)
+    } else if plan.has_late_messages() {
+        late_messages::run(&mut world, &plan)
     } else {
         inject_and_recover(&mut world, &plan)
     }
@@ -175,7 +179,7 @@ pub fn recover(world: &mut World, recovery_ms: i64) {
             Role::AclAdmin(acl_admin) => acl_admin.is_draining = true,
             Role::Share(client) => client.drain(),
             Role::Tiered(client) => client.drain(),
-            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) => {}
+            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) | Role::MinIsrChanger(_) => {}
         }
     }
     world.wake_clients();

@@ -369,6 +369,7 @@ impl World {
             }
             let status = node.status();
             self.checkers.leaders.check(&status, &mut self.checkers.violations);
+            self.checkers.candidates.check(node, &status, &mut self.checkers.violations);
             self.checkers.evacuations.check(node, &status, now.mono_ms, &mut self.checkers.violations);
             self.checkers.scrub.check(&status, now.mono_ms, &mut self.checkers.violations);
             self.checkers.share.observe(&status, now.mono_ms);
@@ -524,8 +525,7 @@ impl World {
     /// Sends an item to one end of a connection.
     fn push(&mut self, id: PipeId, side: usize, item: Item) {
         let delay = self.delay();
-        if let Some(pipe) = self.net.pipes.get_mut(&id) {
-            pipe.queues[side].push_back(item);
+        if self.net.send(id, side, item, self.now.mono_ms) {
             self.post(delay, Event::Deliver(id, side));
         }
     }

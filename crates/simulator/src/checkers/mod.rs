@@ -3,6 +3,7 @@
 
 pub mod acknowledged;
 pub mod acls;
+pub mod candidates;
 pub mod compacted;
 pub mod evacuations;
 pub mod groups;
@@ -25,6 +26,7 @@ pub use violations::{Checker, Violations};
 #[derive(Default)]
 pub struct Checkers {
     pub acknowledged: acknowledged::Acknowledged,
+    pub candidates: candidates::Candidates,
     pub evacuations: evacuations::Evacuations,
     pub groups: groups::Groups,
     pub high_watermark: high_watermark::HighWatermark,

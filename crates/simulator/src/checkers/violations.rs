@@ -9,6 +9,7 @@ pub enum Checker {
     Acls,
     /// A request thread has waited for a disk.
     Blocking,
+    Candidates,
     Compacted,
     /// A consumer has lost its position, or got records that it must not get.
     Consumer,

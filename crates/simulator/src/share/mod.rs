@@ -24,6 +24,7 @@ use self::member::Member;
 use crate::checkers::{Checker, Checkers};
 use crate::client::{Client, ClientRequest, MetadataCache, PARTITIONS, Reply, Role, TOPIC};
 use crate::coordinators::COORDINATORS;
+use crate::plan::{Extra, Plan};
 use crate::simulation::NODES;
 use crate::world::World;
 
@@ -53,7 +54,7 @@ fn frame_of<M: Message>(client_id: &str, key: ApiKey, version: i16, message: &M)
 /// Returns the lines that a run adds to each node's configuration. Snapshots and pruning are frequent, so that
 /// coordinators load logs whose beginning is gone.
 pub fn settings(seed: u64) -> String {
-    if !SEEDS.contains(&seed) {
+    if Plan::of(seed).extra != Extra::Share {
         return String::new();
     }
     format!(
