@@ -74,8 +74,8 @@ pub struct ShareStateShard {
 /// Each share partition may always have this many ranges.
 const INCLUDED_BATCHES: usize = 16;
 const BATCH_BYTES: usize = 32;
-/// Each write copies its partition's ranges. A leader has at most 20,000, but does not store the gaps between finished ones.
-const BATCHES_MAX: usize = 50_000;
+/// A snapshot of this many ranges fits into a batch. A leader has at most 20,000, but does not store the gaps between finished ones.
+const BATCHES_MAX: usize = 35_000;
 
 fn invalid(message: &'static str) -> StateError {
     StateError { code: ErrorCode::InvalidRequest, message }
@@ -219,7 +219,7 @@ impl ShareStateShard {
 
     fn read(&mut self, key: &SharePartitionKey, leader_epoch: LeaderEpoch, now: Now) -> StoredState {
         let state = self.states.get_mut(key).expect("the request was validated");
-        state.is_fence_replayed = false;
+        (state.is_fence_replayed, state.is_in_use) = (false, true);
         let (start_offset, delivery_complete_count) = (state.start_offset, state.delivery_complete_count);
         let stored = StoredState { state_epoch: state.state_epoch, start_offset, batches: state.batches.clone() };
         if leader_epoch > state.fencing_epoch {

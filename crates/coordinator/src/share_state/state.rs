@@ -49,6 +49,8 @@ pub(super) struct PartitionState {
     pub fencing_epoch: LeaderEpoch,
     /// `fencing_epoch` comes from the log, and no leader has read the state from this coordinator since.
     pub is_fence_replayed: bool,
+    /// A leader has read or updated the state since its initialization. A replay knows that only from an update after the last snapshot.
+    pub is_in_use: bool,
     /// The number of updates since the last snapshot.
     pub updates: u32,
     /// The log is needed from this offset on to rebuild the state.
@@ -103,6 +105,7 @@ impl PartitionState {
             written_ms: value.write_timestamp,
             fencing_epoch: self.fencing_epoch.max(leader_epoch),
             is_fence_replayed: true,
+            is_in_use: false,
             updates: 0,
             needed_offset: offset,
             initial_offset: None,
@@ -111,7 +114,7 @@ impl PartitionState {
 
     /// Whether the leader of this epoch is known to have read the state. A read in epoch 0 leaves no record.
     pub fn was_read_in(&self, epoch: LeaderEpoch) -> bool {
-        self.fencing_epoch == epoch && (epoch > LeaderEpoch::ZERO || self.updates > 0)
+        self.fencing_epoch == epoch && (epoch > LeaderEpoch::ZERO || self.is_in_use)
     }
 
     pub fn apply_update(&mut self, update: &Update) {
@@ -124,7 +127,7 @@ impl PartitionState {
         }
         self.delivery_complete_count = update.delivery_complete_count;
         self.batches = batches::update(&self.batches, &update.batches, self.start_offset);
-        self.updates = self.updates.saturating_add(1);
+        (self.updates, self.is_in_use) = (self.updates.saturating_add(1), true);
     }
 
     /// Returns the record of the next snapshot, which the log will hold at `offset` or later.

@@ -380,3 +380,14 @@ fn a_replaced_leader_does_not_write_to_a_recreated_group() {
         assert_eq!(h.read(0, epoch + 1).0, 0);
     }
 }
+
+#[test]
+fn a_leader_that_keeps_its_partition_in_a_new_epoch_writes_across_snapshots() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    h.read(0, 0);
+    h.cluster.leader_epoch = Some(LeaderEpoch(1));
+    for start_offset in 1..10 {
+        assert_eq!(h.call(0, StateRequest::Write(write(0, start_offset, &[]))), Ok(StateResponse::Done));
+    }
+}
