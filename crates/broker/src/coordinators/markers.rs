@@ -24,8 +24,9 @@ use crate::world::World;
 
 /// The delay before a failed marker is sent again.
 const RETRY_MS: i64 = 50;
-/// After this many markers in one turn, further transactions wait for [`PAUSE_MS`].
-const TURN_MARKERS_MAX: usize = 2_000;
+/// After this many markers in one turn, further ones wait for [`PAUSE_MS`]. Appending them takes about as long as the requests that the
+/// driver reads between two turns.
+const TURN_MARKERS_MAX: usize = 500;
 const PAUSE_MS: i64 = 2;
 
 /// A partition of `__transaction_state` and a transactional id in it.
@@ -38,10 +39,17 @@ struct Task {
     number: u64,
     client: ClientKey,
     markers: Markers,
-    /// The partitions whose marker is not written, in flight or waiting for its window.
+    /// The partitions whose marker is not written, in flight or waiting for its window. Those to retry wait for the unsent ones.
     unsent: BTreeSet<TopicPartition>,
+    to_retry: BTreeSet<TopicPartition>,
     /// The time of its latest entry in `due`.
     due_ms: i64,
+}
+
+impl Task {
+    fn is_idle(&self) -> bool {
+        self.unsent.is_empty() && self.to_retry.is_empty()
+    }
 }
 
 /// The part of a task that one request carries.
@@ -54,7 +62,7 @@ pub(crate) struct SentMarkers {
     partitions: Vec<TopicPartition>,
 }
 
-/// Invariant: `due` lists each task with unsent markers once.
+/// Invariant: `due` lists each task that is not idle once.
 #[derive(Default)]
 pub(crate) struct MarkerQueue {
     tasks: BTreeMap<Key, Task>,
@@ -73,7 +81,8 @@ impl MarkerQueue {
         let (unsent, due_ms) = (markers.partitions.clone(), i64::MIN + markers.partitions.len() as i64);
         self.due.insert((due_ms, key.clone()));
         self.last_task += 1;
-        self.tasks.insert(key, Task { number: self.last_task, client, markers, unsent, due_ms });
+        self.tasks
+            .insert(key, Task { number: self.last_task, client, markers, unsent, to_retry: BTreeSet::new(), due_ms });
     }
 
     fn remove(&mut self, key: &Key) {
@@ -87,11 +96,29 @@ impl MarkerQueue {
         self.paused_until_ms.unwrap_or(i64::MIN).max(if self.windows.has_ready() { i64::MIN } else { due_ms })
     }
 
+    /// Returns the next partitions of the task that is due first.
+    fn take_due(&mut self, now_ms: i64) -> Option<(Key, Vec<TopicPartition>)> {
+        self.due.first().filter(|(due_ms, _)| *due_ms <= now_ms)?;
+        let (_, key) = self.due.pop_first()?;
+        let task = self.tasks.get_mut(&key)?;
+        if task.unsent.is_empty() {
+            task.unsent = std::mem::take(&mut task.to_retry);
+        }
+        let partitions = (0..TURN_MARKERS_MAX).map_while(|_| task.unsent.pop_first()).collect();
+        if task.unsent.is_empty() {
+            task.due_ms = now_ms + RETRY_MS;
+        }
+        if !task.is_idle() {
+            self.due.insert((task.due_ms, key.clone()));
+        }
+        Some((key, partitions))
+    }
+
     fn send_again(&mut self, key: Key, partitions: impl IntoIterator<Item = TopicPartition>, at_ms: i64) {
         let Some(task) = self.tasks.get_mut(&key) else { return };
-        let was_idle = task.unsent.is_empty();
-        task.unsent.extend(partitions);
-        if was_idle && !task.unsent.is_empty() {
+        let was_idle = task.is_idle();
+        task.to_retry.extend(partitions);
+        if was_idle && !task.is_idle() {
             task.due_ms = at_ms;
             self.due.insert((at_ms, key));
         }
@@ -116,11 +143,7 @@ impl Coordinators {
                 count += part.partitions.len();
                 self.route(part.key, part.partitions, true, &mut by_broker, world);
             }
-            if self.markers.due.first().is_some_and(|(due_ms, _)| *due_ms <= world.now.mono_ms)
-                && let Some((_, key)) = self.markers.due.pop_first()
-                && let Some(task) = self.markers.tasks.get_mut(&key)
-            {
-                let partitions = std::mem::take(&mut task.unsent);
+            if let Some((key, partitions)) = self.markers.take_due(world.now.mono_ms) {
                 count += partitions.len();
                 self.route(key, partitions, false, &mut by_broker, world);
             }
@@ -145,7 +168,7 @@ impl Coordinators {
     fn route(
         &mut self,
         key: Key,
-        partitions: impl IntoIterator<Item = TopicPartition>,
+        partitions: Vec<TopicPartition>,
         has_waited: bool,
         by_broker: &mut Requests,
         world: &World<'_>,
@@ -299,5 +322,34 @@ impl Coordinators {
         for sent in self.end_request(sent) {
             self.markers.send_again(sent.key, sent.partitions, world.now.mono_ms + RETRY_MS);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_transaction_goes_in_steps_and_its_retries_block_nothing() {
+        let markers = |id: &str, count: i32| Markers {
+            transactional_id: id.to_owned(),
+            producer: Producer { id: 1, epoch: 0 },
+            commit: true,
+            coordinator_epoch: Default::default(),
+            transaction_version: 2,
+            partitions: (0..count).map(|partition| ("t".to_owned(), partition)).collect(),
+        };
+        let mut queue = MarkerQueue::default();
+        queue.add(0, ClientKey::default(), markers("large", 1_200));
+        let (key, leaderless) = queue.take_due(0).expect("it is due");
+        queue.send_again(key, leaderless, RETRY_MS);
+        queue.add(0, ClientKey::default(), markers("small", 2));
+        let mut steps = |now_ms| {
+            let all = std::iter::from_fn(|| queue.take_due(now_ms));
+            all.map(|(_, partitions)| (partitions[0].1, partitions.len())).collect::<Vec<_>>()
+        };
+        assert_eq!(steps(0), [(0, 2), (500, 500), (1_000, 200)]);
+        assert_eq!(steps(RETRY_MS), [(0, 500)]);
+        assert_eq!(queue.next_deadline(), i64::MAX);
     }
 }

@@ -10,6 +10,8 @@ use crate::limits::ClientKey;
 /// After this much time on requests that are not prompt, they pause for [`PAUSE_MS`].
 const SLICE_NANOS: u64 = 4_000_000;
 const PAUSE_MS: i64 = 2;
+/// A request takes this long to rewrite a transaction with about a thousand partitions. Its markers take 50 times as long.
+const LARGE_TRANSACTION_NANOS: u64 = 250_000;
 /// A longer time says more about the machine than about the request.
 const COUNTED_MS_MAX: i64 = 500;
 /// No turn lies further in the future, however many clients send long requests. A past turn is forgotten after as long.
@@ -24,7 +26,7 @@ pub(super) struct Turns {
     turns: BTreeMap<ClientKey, i64>,
     /// The latest of the turns. It is never before the end of the pause.
     last_turn_ms: i64,
-    /// Until these times, a client's heartbeats of one kind take turns too, because one of them was long.
+    /// Until these times, a client's prompt requests of one API take turns too, because one of them was long.
     demotions: BTreeMap<(ClientKey, ApiKey), i64>,
 }
 
@@ -49,11 +51,15 @@ impl Turns {
         self.demotions.get(&(client, key)).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
-    /// Returns whether a prompt request was long, and must be counted. A small heartbeat can assign a large group.
+    /// Returns whether a prompt request was long, and must be counted. A small request can assign a large group, or end a large transaction.
     pub fn demote_if_long(&mut self, client: ClientKey, key: ApiKey, nanos: u64, now_ms: i64) -> bool {
-        let may_assign =
-            matches!(key, ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat | ApiKey::StreamsGroupHeartbeat);
-        let is_long = may_assign && nanos >= SLICE_NANOS;
+        let is_long = match key {
+            ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat | ApiKey::StreamsGroupHeartbeat => {
+                nanos >= SLICE_NANOS
+            }
+            ApiKey::EndTxn | ApiKey::AddOffsetsToTxn => nanos >= LARGE_TRANSACTION_NANOS,
+            _ => false,
+        };
         if is_long {
             self.demotions.retain(|_, until_ms| now_ms < *until_ms);
             self.demotions.insert((client, key), now_ms + (nanos / 1_000_000) as i64 + 2 * LEAD_MS_MAX);
