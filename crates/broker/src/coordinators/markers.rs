@@ -98,13 +98,25 @@ impl MarkerQueue {
 
     /// Returns the next partitions of the task that is due first.
     fn take_due(&mut self, now_ms: i64) -> Option<(Key, Vec<TopicPartition>)> {
-        self.due.first().filter(|(due_ms, _)| *due_ms <= now_ms)?;
-        let (_, key) = self.due.pop_first()?;
+        let (_, key) = self.due.first().filter(|(due_ms, _)| *due_ms <= now_ms)?;
+        self.take_step(key.clone(), TURN_MARKERS_MAX, now_ms)
+    }
+
+    /// After a pause, the oldest task gets half a turn, because smaller ones may never run out.
+    fn take_oldest(&mut self, now_ms: i64) -> Option<(Key, Vec<TopicPartition>)> {
+        self.paused_until_ms?;
+        let due = self.tasks.iter().filter(|(_, task)| !task.is_idle() && task.due_ms <= now_ms);
+        let (key, _) = due.min_by_key(|(_, task)| task.number)?;
+        self.take_step(key.clone(), TURN_MARKERS_MAX / 2, now_ms)
+    }
+
+    fn take_step(&mut self, key: Key, count: usize, now_ms: i64) -> Option<(Key, Vec<TopicPartition>)> {
         let task = self.tasks.get_mut(&key)?;
+        self.due.remove(&(task.due_ms, key.clone()));
         if task.unsent.is_empty() {
             task.unsent = std::mem::take(&mut task.to_retry);
         }
-        let partitions = (0..TURN_MARKERS_MAX).map_while(|_| task.unsent.pop_first()).collect();
+        let partitions = (0..count).map_while(|_| task.unsent.pop_first()).collect();
         if task.unsent.is_empty() {
             task.due_ms = now_ms + RETRY_MS;
         }
@@ -143,9 +155,11 @@ impl Coordinators {
                 count += part.partitions.len();
                 self.route(part.key, part.partitions, true, &mut by_broker, world);
             }
-            if let Some((key, partitions)) = self.markers.take_due(world.now.mono_ms) {
-                count += partitions.len();
-                self.route(key, partitions, false, &mut by_broker, world);
+            for take in [MarkerQueue::take_oldest, MarkerQueue::take_due] {
+                if let Some((key, partitions)) = take(&mut self.markers, world.now.mono_ms) {
+                    count += partitions.len();
+                    self.route(key, partitions, false, &mut by_broker, world);
+                }
             }
             self.markers.paused_until_ms = (count >= TURN_MARKERS_MAX).then_some(world.now.mono_ms + PAUSE_MS);
         }
@@ -329,16 +343,31 @@ impl Coordinators {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_large_transaction_goes_in_steps_and_its_retries_block_nothing() {
-        let markers = |id: &str, count: i32| Markers {
+    fn markers(id: &str, count: i32) -> Markers {
+        Markers {
             transactional_id: id.to_owned(),
             producer: Producer { id: 1, epoch: 0 },
             commit: true,
             coordinator_epoch: Default::default(),
             transaction_version: 2,
             partitions: (0..count).map(|partition| ("t".to_owned(), partition)).collect(),
-        };
+        }
+    }
+
+    #[test]
+    fn the_oldest_transaction_passes_smaller_ones_after_a_pause() {
+        let mut queue = MarkerQueue::default();
+        queue.add(0, ClientKey::default(), markers("old", 300));
+        queue.add(0, ClientKey::default(), markers("new", 2));
+        assert_eq!(queue.take_oldest(0), None);
+        queue.paused_until_ms = Some(0);
+        let steps = std::iter::from_fn(|| queue.take_oldest(0)).map(|((_, id), partitions)| (id, partitions.len()));
+        assert_eq!(steps.collect::<Vec<_>>(), [("old".into(), 250), ("old".into(), 50), ("new".into(), 2)]);
+        assert_eq!(queue.take_due(i64::MAX), None);
+    }
+
+    #[test]
+    fn a_large_transaction_goes_in_steps_and_its_retries_block_nothing() {
         let mut queue = MarkerQueue::default();
         queue.add(0, ClientKey::default(), markers("large", 1_200));
         let (key, leaderless) = queue.take_due(0).expect("it is due");
