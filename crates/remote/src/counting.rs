@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::{ObjectInfo, ObjectStore, StoreError};
+use crate::{ObjectInfo, ObjectStore, PlainStream, StoreError};
 
 /// The requests that a store has had since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,17 +37,26 @@ impl CountingStore {
         counts.errors += u64::from(result.is_err());
         add(&mut counts);
     }
+
+    fn count_put(&self, result: Result<(), StoreError>, bytes: u64) -> Result<(), StoreError> {
+        self.count(&result, |counts| {
+            counts.puts += 1;
+            counts.bytes_written += if result.is_ok() { bytes } else { 0 };
+        });
+        result
+    }
 }
 
 impl ObjectStore for CountingStore {
     fn put(&self, key: &str, source: &mut dyn Read) -> Result<(), StoreError> {
         let mut source = CountingReader { source, bytes: 0 };
         let result = self.store.put(key, &mut source);
-        self.count(&result, |counts| {
-            counts.puts += 1;
-            counts.bytes_written += if result.is_ok() { source.bytes } else { 0 };
-        });
-        result
+        self.count_put(result, source.bytes)
+    }
+
+    fn put_plain(&self, key: &str, source: &mut PlainStream<'_>) -> Result<(), StoreError> {
+        let bytes = source.remaining().into();
+        self.count_put(self.store.put_plain(key, source), bytes)
     }
 
     fn get(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>, StoreError> {

@@ -1,9 +1,14 @@
 //! The interfaces to an object store and to the keys that encrypt its objects.
 
 use std::fmt;
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::ops::Range;
 use std::sync::Arc;
+
+use crate::PlainStream;
+
+/// A store that asks for less at a time is served from a buffer. Larger reads go straight into the store's own.
+const READ_BYTES_MIN: u32 = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -62,6 +67,10 @@ pub trait ObjectStore: Send + Sync {
     /// Stores all of `source`. The object appears completely or not at all, and is durable when the call returns. An error of
     /// `source` has the kind [`ErrorKind::Source`].
     fn put(&self, key: &str, source: &mut dyn Read) -> Result<(), StoreError>;
+    /// Like [`ObjectStore::put`], for a store that can take the bytes from their file.
+    fn put_plain(&self, key: &str, source: &mut PlainStream<'_>) -> Result<(), StoreError> {
+        self.put(key, &mut BufReader::with_capacity(source.remaining().min(READ_BYTES_MIN) as usize, source))
+    }
     /// Returns the bytes of a range that is not empty. They are fewer if the object ends earlier.
     fn get(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>, StoreError>;
     /// The size of the ranges in which a long object is read best. Large requests to a cloud cost less CPU and less money for each byte.

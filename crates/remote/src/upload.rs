@@ -1,10 +1,10 @@
 //! Writes a segment's three objects. The manifest comes last, so its presence shows that the other two are complete.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::ops::Range;
 
 use protocol::records::{BatchHeader, Compression, HEADER_LEN};
-use storage::ExportedSegment;
+use storage::{ExportedBatches, ExportedSegment};
 use zstd::bulk::Compressor;
 
 use crate::chunk_index::{CHUNK_BYTES_MAX, CHUNKS_MAX, ChunkIndex, StoredSizes};
@@ -17,8 +17,6 @@ use crate::{Cipher, ErrorKind, Format, ObjectStore, RemoteSegment, StoreError};
 const PLAIN_CHUNK_BYTES_MAX: u32 = (1 << 30) - 1;
 /// The bytes that a [`Cipher`] adds.
 const ENCRYPTION_BYTES: u32 = 28;
-/// A store that asks for less at a time is served from a buffer. Larger reads go straight into the store's own.
-const READ_BYTES_MIN: u32 = 64 << 10;
 
 /// Returns the size of the three objects.
 pub(crate) fn upload(
@@ -92,8 +90,8 @@ fn put_plain(
     source: &ExportedSegment,
     chunk_bytes: u32,
 ) -> Result<ChunkIndex, StoreError> {
-    let mut stream = PlainStream { source, at: 0, failure: None };
-    let result = store.put(key, &mut BufReader::with_capacity(source.size.min(READ_BYTES_MIN) as usize, &mut stream));
+    let mut stream = PlainStream::new(source);
+    let result = store.put_plain(key, &mut stream);
     stream.failure.map_or(result, Err)?;
     ChunkIndex::new(chunk_bytes, source.size, fixed_sizes(chunk_bytes, source.size, 0))
 }
@@ -131,16 +129,39 @@ fn put_indexes(
     store.put(key, &mut &object[..]).map(|()| places)
 }
 
-struct PlainStream<'a> {
+/// The bytes of a local segment that is stored as it is.
+pub struct PlainStream<'a> {
     source: &'a ExportedSegment,
     at: u32,
     /// The store sees only an `io::Error`, so the cause is kept here.
     failure: Option<StoreError>,
 }
 
+impl<'a> PlainStream<'a> {
+    pub fn new(source: &'a ExportedSegment) -> PlainStream<'a> {
+        PlainStream { source, at: 0, failure: None }
+    }
+
+    /// The number of bytes that are left.
+    pub fn remaining(&self) -> u32 {
+        self.source.size - self.at
+    }
+
+    /// The descriptor of the segment's file and the position of the next byte in it. The descriptor lives as long as the stream.
+    pub fn file_position(&self) -> Option<(i32, u64)> {
+        let ExportedBatches::File { file, position } = &self.source.batches else { return None };
+        Some((file.raw_fd()?, u64::from(*position) + u64::from(self.at)))
+    }
+
+    /// Passes bytes that the store has taken from the file.
+    pub fn skip(&mut self, len: u32) {
+        self.at += len.min(self.remaining());
+    }
+}
+
 impl Read for PlainStream<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        let len = buf.len().min((self.source.size - self.at) as usize);
+        let len = buf.len().min(self.remaining() as usize);
         if let Err(error) = read_source(self.source, &mut buf[..len], u64::from(self.at)) {
             return Err(io::Error::other(self.failure.insert(error).clone()));
         }

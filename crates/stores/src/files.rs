@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use remote::{ErrorKind, ObjectInfo, ObjectStore, StoreError};
+use remote::{ErrorKind, ObjectInfo, ObjectStore, PlainStream, StoreError};
 
 use crate::cloud::source_error;
 use crate::keys::random;
@@ -23,6 +23,9 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 const FOLDER_ATTEMPTS: u32 = 16;
 /// A request to a file system costs little, so small ones save memory.
 const TRANSFER_BYTES: usize = 512 << 10;
+
+/// May move the first bytes of a source into a new file, and returns their number.
+type Begin<R> = fn(&mut R, &File) -> u64;
 
 pub struct FileStore {
     root: PathBuf,
@@ -86,15 +89,34 @@ impl FileStore {
         action()
     }
 
-    fn write(&self, path: &Path, temporary: &Path, source: &mut dyn Read) -> Result<(), StoreError> {
+    fn store<R: Read + ?Sized>(&self, key: &str, source: &mut R, begin: Begin<R>) -> Result<(), StoreError> {
+        let path = self.path(key)?;
+        let uploads = self.root.join(UPLOADS);
+        let temporary = uploads.join(format!("{}{:032x}", upload_prefix(key), u128::from_le_bytes(random()?)));
+        let result = self.write(&path, &temporary, source, begin);
+        if result.is_err() {
+            drop(fs::remove_file(&temporary));
+        }
+        drop(fs::remove_dir(uploads));
+        result
+    }
+
+    fn write<R: Read + ?Sized>(
+        &self,
+        path: &Path,
+        temporary: &Path,
+        source: &mut R,
+        begin: Begin<R>,
+    ) -> Result<(), StoreError> {
         let failed = |error| self.failed("write", path, &error);
         let file = self.in_folders(temporary, || File::create_new(temporary)).map_err(failed)?;
         drop(self.remove_abandoned(&file));
+        let written = begin(source, &file);
         let mut buffer = platform::aligned_buffer(TRANSFER_BYTES).map_err(failed)?;
         let start = buffer.len();
         buffer.resize(start + TRANSFER_BYTES, 0);
         let buffer = &mut buffer[start..];
-        for at in (0..).step_by(TRANSFER_BYTES) {
+        for at in (written..).step_by(TRANSFER_BYTES) {
             let len = fill(buffer, source).map_err(source_error)?;
             platform::write_at(&file, &buffer[..len], at).map_err(failed)?;
             if len < TRANSFER_BYTES {
@@ -165,7 +187,7 @@ fn upload_prefix(key: &str) -> String {
 }
 
 /// Reads until the buffer is full or the source ends.
-fn fill(buffer: &mut [u8], source: &mut dyn Read) -> io::Result<usize> {
+fn fill(buffer: &mut [u8], source: &mut (impl Read + ?Sized)) -> io::Result<usize> {
     let mut filled = 0;
     while filled < buffer.len() {
         match source.read(&mut buffer[filled..]) {
@@ -185,15 +207,11 @@ fn sync_folder(folder: &Path) -> io::Result<()> {
 impl ObjectStore for FileStore {
     /// DIFFERS: the plugin writes in place and does not sync, so a crash can leave half of an object.
     fn put(&self, key: &str, source: &mut dyn Read) -> Result<(), StoreError> {
-        let path = self.path(key)?;
-        let uploads = self.root.join(UPLOADS);
-        let temporary = uploads.join(format!("{}{:032x}", upload_prefix(key), u128::from_le_bytes(random()?)));
-        let result = self.write(&path, &temporary, source);
-        if result.is_err() {
-            drop(fs::remove_file(&temporary));
-        }
-        drop(fs::remove_dir(uploads));
-        result
+        self.store(key, source, |_, _| 0)
+    }
+
+    fn put_plain(&self, key: &str, source: &mut PlainStream<'_>) -> Result<(), StoreError> {
+        self.store(key, source, |source, file| platform::splice(source, file, TRANSFER_BYTES))
     }
 
     fn get(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>, StoreError> {

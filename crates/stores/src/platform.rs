@@ -1,12 +1,14 @@
 //! Reads and writes past the page cache, which only Linux offers here. Other systems, and file systems that refuse it, use the cache.
 //!
 //! A store's objects would evict the local segments from the cache, and a copy that is read back from there proves nothing.
-#![allow(unsafe_code)] // Zeroing a read's buffer first would cost as much as verifying its checksums.
+#![allow(unsafe_code)] // Zeroing a read's buffer first would cost as much as verifying its checksums, and a segment has a raw descriptor.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+
+use remote::PlainStream;
 
 /// The address, the position and the length of a direct transfer are multiples of this.
 const ALIGNMENT: usize = 4096;
@@ -42,6 +44,37 @@ fn directly<T>(file: &File, len: usize, transfer: impl FnOnce() -> io::Result<T>
 pub fn write_at(file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
     let write = || file.write_all_at(bytes, at);
     directly(file, bytes.len(), write)?.map_or_else(write, Ok)
+}
+
+/// Moves whole blocks from the source's page cache to the start of `file` without a copy, and returns their size. It stops at any
+/// failure. The caller's reads and writes continue there, and report the cause if they meet it too.
+#[cfg(target_os = "linux")]
+pub fn splice(source: &mut PlainStream<'_>, file: &File, block_bytes: usize) -> u64 {
+    use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
+    let mut written = 0;
+    let move_blocks = || {
+        let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
+        fcntl_setpipe_size(&writer, block_bytes)?;
+        while let Some((fd, mut from)) = source.file_position().filter(|_| source.remaining() as usize >= block_bytes) {
+            // SAFETY: The descriptor stays open while the source lives.
+            let (segment, flags) = (unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) }, SpliceFlags::empty());
+            if splice(segment, Some(&mut from), &writer, None, block_bytes, flags)? < block_bytes
+                || splice(&reader, None, file, Some(&mut { written }), block_bytes, flags)? < block_bytes
+            {
+                break;
+            }
+            source.skip(block_bytes as u32);
+            written += block_bytes as u64;
+        }
+        Ok(())
+    };
+    drop(directly(file, block_bytes, move_blocks));
+    written
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn splice(_: &mut PlainStream<'_>, _: &File, _: usize) -> u64 {
+    0
 }
 
 /// Returns the bytes of a range. They are fewer if the file ends earlier.

@@ -52,7 +52,7 @@ const EDGES: &[(&str, &[&str])] = &[
     // L4: the programs, and the crates that only they use.
     ("tls", &["text"]),
     ("credentials", &["security", "text", "tls"]),
-    ("stores", &["metadata", "remote"]),
+    ("stores", &["storage", "metadata", "remote"]),
     ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials", "stores"]),
     (
         "tools",

@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use remote::ErrorKind;
+use remote::{ErrorKind, PlainStream};
+use storage::{Disk, ExportedBatches, ExportedSegment, OpenMode};
 
 use crate::{Scratch, assert_error, conformance, connect, errors};
 
@@ -12,6 +13,36 @@ fn the_file_store_conforms_and_leaves_nothing_behind() {
     let dir = Scratch::new("conformance");
     conformance::run(&*connect(&format!("file:{}", dir.0.display()), "upload.rate.limit.bytes.per.second=1000000000"));
     assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0);
+}
+
+#[test]
+fn a_segment_is_stored_from_any_position_of_its_file_unless_that_is_too_short() {
+    let dir = Scratch::new("plain");
+    let store = connect(&format!("file:{}", dir.0.display()), "");
+    let bytes: Vec<u8> = (0..400_000u32).flat_map(u32::to_be_bytes).collect();
+    fs::write(dir.0.join("segment"), &bytes).unwrap();
+    let file = storage::real::RealDisk::default().open(&dir.0.join("segment"), OpenMode::Read).unwrap();
+    let put = |key, position, size| {
+        let source = ExportedSegment {
+            batches: ExportedBatches::File { file: file.clone(), position },
+            size,
+            max_timestamp: 0,
+            has_placeholders: false,
+            offset_index: Vec::new(),
+            time_index: Vec::new(),
+            snapshot: Vec::new(),
+            epochs: Vec::new(),
+            txn_index: Vec::new(),
+        };
+        store.put_plain(key, &mut PlainStream::new(&source))
+    };
+    for (position, size) in [(0, 100), (0, 1 << 20), (0, 1_600_000), (4096, 1_200_000), (61, 1_200_000)] {
+        put("copy", position, size).unwrap();
+        let expected = &bytes[position as usize..][..size as usize];
+        assert!(fs::read(dir.0.join("copy")).unwrap() == expected, "{size} bytes from {position}");
+    }
+    assert_error(&put("short", 0, 2 << 20).unwrap_err(), ErrorKind::Source, "fewer than its");
+    assert!(!dir.0.join("short").exists());
 }
 
 #[test]
