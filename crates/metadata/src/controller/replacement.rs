@@ -289,7 +289,8 @@ impl Controller {
         (layout, keys)
     }
 
-    /// Starts the moves whose targets have a free slot. The partitions with the fewest in-sync replicas come first.
+    /// Starts the moves whose targets have a free slot. The partitions with the fewest in-sync replicas come first. Among
+    /// those, the tiered ones come last, because they keep their slots while the store is down.
     fn start_replacements(
         &mut self,
         layout: &Layout,
@@ -302,7 +303,8 @@ impl Controller {
         }
         let mut moves: Vec<(&usize, &Vec<NodeId>)> = moves.iter().collect();
         moves.sort_by_key(|(index, _)| {
-            (layout.partitions[**index].isr.len(), Reverse(layout.partitions[**index].bytes))
+            let partition = &layout.partitions[**index];
+            (partition.isr.len(), self.image.is_tiered(&partition.topic), Reverse(partition.bytes))
         });
         let (mut encoded, mut brokers) = (Vec::new(), layout.brokers.clone());
         for (index, wanted) in moves {

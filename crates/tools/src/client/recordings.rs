@@ -17,7 +17,7 @@ use crate::terminal::wall_ms;
 const AT_ONCE: usize = 16;
 /// A hung node accepts connections but does not respond. A short timeout keeps it from delaying the others.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
-const MIN_ISR: &str = "min.insync.replicas";
+pub(super) const MIN_ISR: &str = "min.insync.replicas";
 /// The number of topics per DescribeConfigs request.
 const TOPICS_AT_ONCE: usize = 1_000;
 
@@ -188,21 +188,22 @@ impl Client {
 
     /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.
     pub fn min_isr(&mut self, topics: &[String]) -> Result<BTreeMap<String, usize>, ClientError> {
-        self.min_isr_at(Target::Any, topics)
+        self.topic_setting(Target::Any, topics, MIN_ISR)
     }
 
     /// A topic without the setting has the default of the broker that answers.
-    pub(super) fn min_isr_at(
+    pub(crate) fn topic_setting<T: std::str::FromStr>(
         &mut self,
         target: Target,
         topics: &[String],
-    ) -> Result<BTreeMap<String, usize>, ClientError> {
+        key: &str,
+    ) -> Result<BTreeMap<String, T>, ClientError> {
         let mut out = BTreeMap::new();
         for topics in topics.chunks(TOPICS_AT_ONCE) {
             let resource = |topic: &String| DescribeConfigsResource {
                 resource_type: Resource::TOPIC,
                 resource_name: topic.clone().into(),
-                configuration_keys: Some(vec![MIN_ISR.into()]),
+                configuration_keys: Some(vec![key.into()]),
                 ..Default::default()
             };
             let build = |_: i16| DescribeConfigsRequest {
@@ -211,8 +212,7 @@ impl Client {
             };
             let answer = self.call("describeConfigs", target, build, |_| ErrorCode::None)?;
             for result in &answer.get()?.results {
-                let value =
-                    result.configs.iter().find(|config| config.name == MIN_ISR).and_then(|c| c.value.as_deref());
+                let value = result.configs.iter().find(|config| config.name == key).and_then(|c| c.value.as_deref());
                 if let Some(value) = value.and_then(|value| value.parse().ok()) {
                     out.insert(result.resource_name.to_string(), value);
                 }

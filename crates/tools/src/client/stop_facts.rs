@@ -8,7 +8,7 @@ use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use chronicle::{EventKind, Query, TAG};
 use protocol::wire::UnknownTags;
 
-use super::recordings::{MissingRecording, PATIENCE};
+use super::recordings::{MIN_ISR, MissingRecording, PATIENCE};
 use super::visibility::Visibility;
 use super::{Client, ClientError, ClusterNode, Target};
 
@@ -85,7 +85,7 @@ impl Client {
         topics.dedup();
         let mut client = self.with_short_timeouts();
         client.settings.api_timeout = PATIENCE;
-        let min_isr = client.min_isr_at(Target::Broker(broker), &topics).map_err(|error| {
+        let min_isr = client.topic_setting(Target::Broker(broker), &topics, MIN_ISR).map_err(|error| {
             format!("broker {broker} would have to take over, and does not report its min.insync.replicas: {error}")
         })?;
         for hosted in &mut shared {

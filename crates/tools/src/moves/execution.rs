@@ -11,8 +11,8 @@ use super::Mover;
 use super::owner::METADATA_LAG;
 use super::report::{counted, ids};
 use super::survey::{Survey, explain};
-use crate::client::ClientError;
 use crate::client::consumer::TopicPartition;
+use crate::client::{ClientError, Target};
 use crate::progress::{Progress, size};
 
 const POLL_MIN: Duration = Duration::from_millis(250);
@@ -167,7 +167,10 @@ impl Mover<'_, '_> {
             moves.extend(planned.or_else(awaited).map(|one| (p.isr.len(), one)));
         }
         // The partitions with the fewest in-sync replicas are at the greatest risk. The plan has placed large ones first.
-        moves.sort_by_key(|(in_sync, one)| (*in_sync, Reverse(one.bytes)));
+        // A tiered one keeps its slots while the store is down.
+        let topics = Vec::from_iter(BTreeSet::from_iter(moves.iter().map(|(_, one)| one.key.0.clone())));
+        let tiered = self.client.topic_setting(Target::Any, &topics, "remote.storage.enable").unwrap_or_default();
+        moves.sort_by_key(|(in_sync, one)| (*in_sync, tiered.get(&one.key.0) == Some(&true), Reverse(one.bytes)));
         let mut moves: Vec<Move> = moves.into_iter().map(|(_, one)| one).collect();
         let (mut progress, mut reported) = (Progress::new(), BTreeSet::new());
         let (mut last, mut advanced, mut pause) = ((0, 0), Instant::now(), Duration::ZERO);
