@@ -15,6 +15,8 @@ use crate::api::Session;
 
 /// A lookup follows leader changes, or waits for a leader, for this long.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
+/// A lookup by time may wait for remote storage.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Returns the offsets at a time, `EARLIEST` or `LATEST`. A partition whose leader does not answer has no entry. The client's
 /// metadata must have the topics.
@@ -25,7 +27,8 @@ pub fn look_up(
 ) -> BTreeMap<TopicPartition, i64> {
     let led = partitions.into_iter().filter(|(topic, partition)| client.metadata.leader(topic, *partition).is_some());
     let wanted: Vec<(TopicPartition, i64)> = led.map(|key| (key, time)).collect();
-    let found = with_timeout(client, TIMEOUT, |client| client.offsets(&wanted, false));
+    let timeout = if time >= 0 { SEARCH_TIMEOUT } else { TIMEOUT };
+    let found = with_timeout(client, timeout, |client| client.offsets(&wanted, false));
     found.into_iter().filter_map(|(key, found)| Some((key, found.ok()?.offset))).collect()
 }
 

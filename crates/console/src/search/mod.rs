@@ -39,6 +39,8 @@ const FOLLOW_WAIT: Duration = Duration::from_secs(4);
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(400);
 /// A response names at most this many partitions that could not be searched.
 const PROBLEMS_MAX: usize = 20;
+const NO_LEADER: &str = "no leader answers";
+const SEARCH_FAILED: &str = "the leader's search by time has failed; a disk or remote storage may be unavailable";
 
 /// The offsets that a search covers.
 #[derive(Default)]
@@ -46,8 +48,8 @@ struct Plan {
     ranges: Vec<Range>,
     /// The end offsets when the search began, by partition.
     ends: BTreeMap<i32, i64>,
-    /// The partitions whose offsets are unknown.
-    unavailable: Vec<i32>,
+    /// The partitions whose offsets are unknown, and the reason.
+    unavailable: Vec<(i32, &'static str)>,
 }
 
 /// Runs a query that reads records on a thread with low priority.
@@ -86,7 +88,7 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
     let limit = request.number("limit").unwrap_or(50).clamp(1, RECORDS_MAX);
     let (result, bytes) = scan(session, (topic, formats), plan.ranges, filter, (limit, SLICE, order))?;
     let undecoded = result.undecoded_json();
-    let unavailable = plan.unavailable.iter().map(|partition| (*partition, "no leader answers"));
+    let unavailable = plan.unavailable.iter().copied();
     let failed = result.failures.iter().map(|(range, why)| (range.partition, why.as_str()));
     let problems: BTreeMap<i32, &str> = unavailable.chain(failed).collect();
     let mark: Vec<Range> = plan.ends.iter().map(|(partition, end)| Range::new(*partition, *end, *end)).collect();
@@ -152,7 +154,8 @@ fn plan(client: &mut Client, topic: &str, partitions: &[i32], filter: &Filter, w
     let mut plan = Plan::default();
     for &partition in partitions {
         let (Some(&start), Some(&end)) = (starts.get(&partition), ends.get(&partition)) else {
-            plan.unavailable.push(partition);
+            let is_search = filter.from_ms.is_some() && ends.contains_key(&partition);
+            plan.unavailable.push((partition, if is_search { SEARCH_FAILED } else { NO_LEADER }));
             continue;
         };
         let end = wanted.end.clamp(0, end.max(0));
@@ -174,7 +177,7 @@ fn plan_new_records(client: &mut Client, topic: &str, partitions: &[i32], mark: 
         let ends = offsets::of_topic(client, topic, partitions.iter().copied(), LATEST);
         for &partition in partitions {
             let Some(&end) = ends.get(&partition) else {
-                plan.unavailable.push(partition);
+                plan.unavailable.push((partition, NO_LEADER));
                 continue;
             };
             // A partition that the mark lacks has been added since.

@@ -567,7 +567,7 @@ impl Client {
         read_committed: bool,
         wait: Duration,
     ) -> BTreeMap<TopicPartition, Result<FoundOffset, ClientError>> {
-        let deadline = Instant::now() + wait;
+        let (mut deadline, is_search) = (Instant::now() + wait, wanted.iter().any(|(_, timestamp)| *timestamp >= 0));
         let mut out = BTreeMap::new();
         let mut left: Vec<(TopicPartition, i64)> = wanted.to_vec();
         let keys = wanted.iter().map(|(key, _)| key);
@@ -594,6 +594,10 @@ impl Client {
                 };
                 match result {
                     Ok(found) => {
+                        // A leader searches remote storage for a few partitions at a time.
+                        if is_search && found.values().any(Result::is_ok) {
+                            deadline = Instant::now() + wait;
+                        }
                         for (key, timestamp) in partitions {
                             match found.get(&key) {
                                 Some(Err(error)) if error.is_transient() && Instant::now() < deadline => {
@@ -630,7 +634,9 @@ impl Client {
         partitions: &[(TopicPartition, i64)],
         read_committed: bool,
     ) -> Result<BTreeMap<TopicPartition, Result<FoundOffset, ClientError>>, ClientError> {
-        let build = |_: i16| {
+        // The leader answers with what it has found before the request times out.
+        let timeout_ms = i32::try_from(self.settings.request_timeout.as_millis() * 3 / 4).unwrap_or(i32::MAX);
+        let build = |version: i16| {
             let mut topics: Vec<ListOffsetsTopic<'_>> = Vec::new();
             for ((topic, partition), timestamp) in partitions {
                 let entry =
@@ -648,6 +654,7 @@ impl Client {
                 replica_id: replica_id::CONSUMER,
                 isolation_level: i8::from(read_committed),
                 topics,
+                timeout_ms: if version >= ListOffsetsRequest::TIMEOUT_MS_SINCE { timeout_ms } else { 0 },
                 ..Default::default()
             }
         };

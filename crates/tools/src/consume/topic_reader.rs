@@ -140,6 +140,13 @@ impl<'a> TopicReader<'a> {
         let (mut ranges, topic) = (Ranges::new(), &self.command.topic);
         for &partition in partitions {
             let (Some(&first), Some(&end)) = (firsts.get(&partition), ends.get(&partition)) else {
+                let has_search_failed = matches!(start, Start::Time(_)) && ends.contains_key(&partition);
+                if has_search_failed && self.unavailable.insert(partition) {
+                    output.warn(format!(
+                        "The search by time in {topic}-{partition} has failed, so its records are missing from the output. \
+                         `zwirn why {topic}-{partition}` may name the cause."
+                    ));
+                }
                 self.report_unavailable(partition, output);
                 continue;
             };
@@ -251,7 +258,8 @@ impl<'a> TopicReader<'a> {
                 let topic = &self.command.topic;
                 for (partition, offset) in unread.iter().filter(|(partition, _)| self.unavailable.insert(**partition)) {
                     output.warn(format!(
-                        "No leader of {topic}-{partition} delivers offset {offset}, so records are missing from the output."
+                        "Offset {offset} of {topic}-{partition} cannot be read, so records are missing from the output. \
+                         `zwirn why {topic}-{partition}` may name the cause."
                     ));
                 }
                 return Ok(next);
