@@ -161,7 +161,7 @@ groups:
           action: zwirn why names the cause, and says how long the local disk will last.
 
       - alert: KafkaRemoteRecordsUnreadable
-        expr: zwirn_remote_problems{cause=~"missing|unreadable|untiered|wrong-store"} > 0
+        expr: zwirn_remote_problems{cause=~"missing|unreadable|unsupported|untiered|wrong-store"} > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -17,6 +17,8 @@ pub enum Cause {
     /// The broker's store has none of a sample of the partition's segments.
     WrongStore,
     Unreadable,
+    /// The objects may be intact, but the broker lacks their key pair or does not know their format.
+    Unsupported,
     /// The replica has a remote head, but its topic has lost `remote.storage.enable`.
     Untiered,
     /// The broker has a replica of a tiered topic, but no tiered storage.
@@ -46,11 +48,12 @@ pub const RESTORE: i32 = 16;
 
 impl Cause {
     /// Events and the labels of metrics have these names.
-    pub const ALL: [(Cause, &str); 18] = [
+    pub const ALL: [(Cause, &str); 19] = [
         (Cause::Leaderless, "leaderless"),
         (Cause::Missing, "missing"),
         (Cause::WrongStore, "wrong-store"),
         (Cause::Unreadable, "unreadable"),
+        (Cause::Unsupported, "unsupported"),
         (Cause::Untiered, "untiered"),
         (Cause::NoStore, "no-store"),
         (Cause::Denied, "denied"),
@@ -81,6 +84,7 @@ impl Cause {
         match self {
             Cause::Missing => format!("broker {node} finds no remote segment for some offsets"),
             Cause::Unreadable => format!("broker {node} cannot read some remote segments"),
+            Cause::Unsupported => format!("broker {node} cannot decode some remote segments"),
             Cause::WrongStore => format!("the remote store of broker {node} lacks the listed segments"),
             Cause::Untiered => format!("broker {node} has remote records of topics that are not tiered"),
             Cause::NoStore => format!("broker {node} has replicas of tiered topics, but no tiered storage"),
@@ -169,6 +173,7 @@ impl Problem {
                  name the same store, and whether a replica still has the records. If the objects are lost or damaged, restore them \
                  in the store, or give the records up with `zwirn delete-records`."
             ),
+            Cause::Unsupported => format!("{headline} of {names}, so {effects} wait there: {error}."),
             Cause::WrongStore => format!(
                 "{headline} of {names}, so {effects} have waited for {time}: {error}. Give it the bucket and the prefix to which \
                  they were copied. If the objects are lost, restore them, or give the remote records up: see docs/tiered-storage.md."

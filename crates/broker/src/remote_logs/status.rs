@@ -102,6 +102,11 @@ pub(super) fn store_cause(error: &StoreError) -> Option<Cause> {
     }
 }
 
+/// The cause of a failed read if the store is not to blame.
+fn read_cause(error: &StoreError) -> Cause {
+    if error.kind == ErrorKind::Unsupported { Cause::Unsupported } else { Cause::Unreadable }
+}
+
 /// Returns a task's bit, and the cause of its failures if the store is not to blame.
 fn describe_task(task: Task) -> (i32, Cause) {
     match task {
@@ -203,7 +208,7 @@ impl RemoteLogs {
         }
         for (task, trouble) in entry.state.troubles() {
             let (task, own_cause) =
-                if pending_ms.is_some() { (RESTORE, Cause::Unreadable) } else { describe_task(task) };
+                if pending_ms.is_some() { (RESTORE, read_cause(&trouble.error)) } else { describe_task(task) };
             let ms = now_ms - trouble.since_ms;
             match store_cause(&trouble.error).unwrap_or(own_cause) {
                 Cause::Unavailable | Cause::WrongStore if ms < BLIP_MS => {}
@@ -217,7 +222,7 @@ impl RemoteLogs {
             let cause = match store_cause(&failure.error) {
                 Some(Cause::Unavailable) if failure.last_ms - failure.since_ms < BLIP_MS => None,
                 Some(cause) => is_recent.then_some(cause),
-                None => failure.offset.map_or(is_recent, is_wanted).then_some(Cause::Unreadable),
+                None => failure.offset.map_or(is_recent, is_wanted).then(|| read_cause(&failure.error)),
             };
             cause.into_iter().for_each(|cause| add(cause, READ, now_ms - failure.since_ms, &failure.error));
         }

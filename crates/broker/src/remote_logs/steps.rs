@@ -328,7 +328,7 @@ impl Steps {
             .filter(|_| entry.is_orphan && !is_janitor && !world.image.topics.contains_key(&key.topic_id))
         {
             let (topic_id, partition, segments) = (key.topic_id, key.partition, catalog.len());
-            tracing::warn!(topic, %topic_id, partition, segments, "remote segments are kept, because the cluster lacks their topic but no broker has recorded its deletion");
+            tracing::warn!(topic, %topic_id, partition, segments, "remote segments are kept, because the cluster lacks their topic but no broker has recorded its deletion; if you have deleted the topic, remove its folder TOPIC-TOPIC_ID from the store");
         }
         // A sweep that the deletion has overtaken has seen only a part of the records.
         if entry.is_orphan && entry.has_deleted {
