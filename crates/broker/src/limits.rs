@@ -91,6 +91,11 @@ impl MemoryBudget {
         (self.0 / 16).min(64 << 20)
     }
 
+    /// The records that have arrived from remote storage after their fetch was answered.
+    pub(crate) fn late_remote_records(self) -> usize {
+        self.remote_cache() / 4
+    }
+
     /// The buffers of uploads to remote storage.
     pub(crate) fn remote_copies(self) -> usize {
         self.0 / 16

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use protocol::{Offset, PartitionKey};
-use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::{
     EarlierTransactions, ExportedSegment, LocalBatches, ProducerStates, RemoteState, SegmentExport, TimestampOffset,
 };
@@ -33,10 +33,11 @@ pub enum Job {
     Search(Box<TimeSearch>),
     Repair(Box<RepairRead>),
     /// Reads the state from which a follower continues behind `segment`. `replaced` hold the records that the follower has now, if all
-    /// of them are in remote storage.
+    /// of them are in remote storage. `skipped` hold records that the leader still has, and may be the last to have.
     Restore {
         segment: Arc<RemoteSegment>,
         replaced: Option<Vec<(Arc<RemoteSegment>, LocalBatches)>>,
+        skipped: Vec<Arc<RemoteSegment>>,
     },
 }
 
@@ -88,7 +89,12 @@ impl Job {
             }
             Job::Search(search) => JobResult::Offset(search.run(store)),
             Job::Repair(read) => JobResult::Repair(read.run(store)),
-            Job::Restore { segment, replaced } => JobResult::State(restore(store, &segment, replaced.as_deref())),
+            Job::Restore { segment, replaced, skipped } => {
+                let check = |copy: &Arc<RemoteSegment>| store.verify(copy, Depth::Objects).map_err(ReadError::of(copy));
+                JobResult::State(
+                    skipped.iter().try_for_each(check).and_then(|()| restore(store, &segment, replaced.as_deref())),
+                )
+            }
         }
     }
 }

@@ -240,8 +240,8 @@ impl TieredPartition {
         }
         self.activity = Activity::Resuming(segment.clone());
         Some(Step::Run(match log.size_bytes() {
-            0 => Job::Restore { segment, replaced: Some(Vec::new()) },
-            _ => self.remote.restore(log, segment),
+            0 => Job::Restore { segment, replaced: Some(Vec::new()), skipped: Vec::new() },
+            _ => self.remote.restore(log, segment, None),
         }))
     }
 

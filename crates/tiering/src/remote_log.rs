@@ -186,11 +186,15 @@ impl RemoteLog {
         (offset > log.local_start()).then_some(LeaderStart { offset, ..leader })
     }
 
-    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {
+    /// `skipped_from` is the leader's local start, if the follower leaves out records that it could fetch.
+    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>, skipped_from: Option<Offset>) -> Job {
+        let is_skipped =
+            |of: &&Arc<RemoteSegment>| skipped_from.is_some_and(|from| of.end > from) && of.start < segment.end;
+        let skipped = self.catalog.segments(CopyFinished).filter(is_skipped).cloned().collect();
         let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
         let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
         let is_covered = coverage.reach(local.start, |extent| !extent.is_suspect) >= local.end;
         let replaced = extents.map(|extent| (extent.segment.clone(), log.local_batches(extent.offsets.clone())));
-        Job::Restore { segment, replaced: is_covered.then(|| replaced.collect()) }
+        Job::Restore { segment, replaced: is_covered.then(|| replaced.collect()), skipped }
     }
 }

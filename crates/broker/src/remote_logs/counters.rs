@@ -14,7 +14,7 @@ use crate::status::{RecentValues, RemoteTraffic};
 /// A job is slow once it has taken this long, plus the time for its bytes and its segments.
 const SLOW_MS: i64 = 5_000;
 const SLOW_BYTES_PER_MS: i64 = 2_000;
-const SLOW_MS_PER_DELETION: i64 = 1_000;
+const SLOW_MS_PER_SEGMENT: i64 = 1_000;
 /// A slow job or a failed read counts for this long after its end, unless a later one succeeds.
 pub(super) const RECENT_MS: i64 = 60_000;
 
@@ -57,14 +57,15 @@ impl RunningJob {
             Job::Find(_) => (VERIFY, 1, 0),
             Job::Delete(segments) | Job::DeleteAll(segments, ..) => (DELETE, segments.len() as i64, 0),
             Job::Read(_) | Job::ReadAhead(..) | Job::Search(_) | Job::Repair(_) => (READ, 1, 0),
-            Job::Restore { replaced, .. } => {
-                (RESTORE, 1, replaced.iter().flatten().map(|(of, _)| of.size).fold(0, u32::saturating_add))
+            Job::Restore { replaced, skipped, .. } => {
+                let bytes = replaced.iter().flatten().map(|(of, _)| of.size).fold(0, u32::saturating_add);
+                (RESTORE, 1 + skipped.len() as i64, bytes)
             }
         };
         Some(RunningJob {
             task,
             began_ms: now_ms,
-            slow_ms: SLOW_MS + i64::from(bytes) / SLOW_BYTES_PER_MS + (requests - 1).max(0) * SLOW_MS_PER_DELETION,
+            slow_ms: SLOW_MS + i64::from(bytes) / SLOW_BYTES_PER_MS + (requests - 1).max(0) * SLOW_MS_PER_SEGMENT,
             requests: requests as u64,
             bytes: bytes.into(),
             offset: if let Job::Read(read) = job { Some(read.offset()) } else { None },

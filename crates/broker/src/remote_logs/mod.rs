@@ -5,6 +5,8 @@
 //! `retention_defaults.rs` asks the other brokers how long they keep records. `status.rs` and `counters.rs` report on all of it.
 
 mod counters;
+mod fetch_quota;
+mod late_records;
 mod metadata_topic;
 mod reads;
 mod repairs;
@@ -112,6 +114,8 @@ struct Entry {
     observation: status::Observation,
     read_failure: Option<Failure>,
     restore_failure: Option<Failure>,
+    /// This empty follower has found a copy that it cannot read, so it fetches all of its leader's local records.
+    distrusts_copies: bool,
 }
 
 impl Entry {

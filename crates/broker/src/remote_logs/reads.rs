@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, VecDeque};
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use storage::ReadAnswer;
-use tiering::{Job, JobResult, ReadError};
+use storage::{ReadAnswer, RecordQuery};
+use tiering::{Job, JobResult, ReadError, RemoteRecords};
 
+use super::fetch_quota::FetchQuota;
+use super::late_records::{LateRecords, answers};
 use super::{Failure, JobOf, Outcome, Partitions};
 use crate::client_queues::ClientQueues;
-use crate::limits::ClientKey;
-use crate::rate::{Rate, Window};
+use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;
 
@@ -30,9 +31,9 @@ impl Read {
         matches!(self.request.query, RemoteQuery::Search { .. })
     }
 
-    /// The quota counts this much while the read runs. Otherwise all readers would begin at once after each pause.
-    fn reserved_bytes(&self) -> f64 {
-        if let RemoteQuery::Records { query, .. } = self.request.query { query.bytes_max.into() } else { 0.0 }
+    /// The query of a read that may take the result of another one.
+    fn shared_query(&self) -> Option<RecordQuery> {
+        if let RemoteQuery::Records { query, is_check: false } = self.request.query { Some(query) } else { None }
     }
 
     fn answer(self, result: Result<ReadAnswer, ErrorCode>, replicas: &mut Replicas, world: &World<'_>) {
@@ -46,41 +47,44 @@ impl Read {
     }
 }
 
+struct RunningJob {
+    key: PartitionKey,
+    /// A job that reads ahead has no client, and neither it nor a search has a query.
+    client: Option<ClientKey>,
+    query: Option<RecordQuery>,
+    /// A read leaves at its deadline.
+    read: Option<Read>,
+}
+
 pub(super) struct Reads {
     waiting: ClientQueues<Read>,
     /// The number of waiting reads of records.
     waiting_fetches: usize,
     /// These wait for their partitions' catalogs.
     unloaded: Vec<Read>,
-    /// By job. A job that reads ahead or has missed its deadline has no read.
-    running: BTreeMap<u64, Option<Read>>,
-    /// The client of each job that began with a read.
-    clients: BTreeMap<u64, ClientKey>,
+    running: BTreeMap<u64, RunningJob>,
+    late: LateRecords,
     /// Failed reads wait until their deadline, so that their clients do not retry at once.
     failed: Vec<Read>,
     next_job: u64,
     /// No read has an earlier deadline.
     expiry_ms: i64,
-    quota: Rate,
+    quota: FetchQuota,
     throttled_until_ms: Option<i64>,
 }
 
 impl Reads {
     pub fn new(config: &NodeConfig) -> Reads {
-        let (samples, seconds) = (
-            config.remote_log_manager_fetch_quota_window_num,
-            config.remote_log_manager_fetch_quota_window_size_seconds,
-        );
         Reads {
             waiting: ClientQueues::default(),
             waiting_fetches: 0,
             unloaded: Vec::new(),
             running: BTreeMap::new(),
-            clients: BTreeMap::new(),
+            late: LateRecords::default(),
             failed: Vec::new(),
             next_job: 0,
             expiry_ms: i64::MAX,
-            quota: Rate::over_elapsed(Window::new(samples, seconds)),
+            quota: FetchQuota::new(config),
             throttled_until_ms: None,
         }
     }
@@ -90,7 +94,7 @@ impl Reads {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.expiry_ms.min(self.throttled_until_ms.unwrap_or(i64::MAX))
+        self.expiry_ms.min(self.throttled_until_ms.unwrap_or(i64::MAX)).min(self.late.next_deadline())
     }
 
     pub fn add(&mut self, request: RemoteRead, replicas: &mut Replicas, world: &World<'_>) {
@@ -98,14 +102,34 @@ impl Reads {
             if let RemoteQuery::Search { timeout_ms, .. } = request.query { timeout_ms } else { RECORDS_WAIT_MS };
         let read =
             Read { request, began_ms: world.now.mono_ms, deadline_ms: world.now.mono_ms.saturating_add(wait_ms) };
+        self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
+        let Some(read) = self.reuse(read, replicas, world) else { return };
         let is_full = self.waiting_fetches >= world.config.remote_log_reader_max_pending_tasks as usize;
         // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR while its readers' queue is full. Here the fetch gets no records, and a client
         // that has no waiting read is always admitted.
         if is_full && !read.is_search() && self.waiting.iter().any(|(client, _)| client == read.request.client) {
             return read.time_out(replicas, world);
         }
-        self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
         self.enqueue(read);
+    }
+
+    /// Gives a read the records or the running job of an earlier fetch that is over. Returns the read if there is neither.
+    fn reuse(&mut self, read: Read, replicas: &mut Replicas, world: &World<'_>) -> Option<Read> {
+        let (key, Some(query)) = (read.request.key, read.shared_query()) else { return Some(read) };
+        if replicas.awaits_remote_read(&read.request)
+            && let Some(records) = self.late.take(key, &query)
+        {
+            deliver(read, &query, records, replicas, world);
+            return None;
+        }
+        let is_match = |job: &&mut RunningJob| {
+            job.key == key
+                && job.query.is_some_and(|earlier| answers(&earlier, &query))
+                && job.read.as_ref().is_none_or(|earlier| !replicas.awaits_remote_read(&earlier.request))
+        };
+        let Some(job) = self.running.values_mut().find(is_match) else { return Some(read) };
+        job.read.replace(read)?.time_out(replicas, world);
+        None
     }
 
     fn enqueue(&mut self, read: Read) {
@@ -125,7 +149,8 @@ impl Reads {
     /// A client leaves a fifth of the readers to the others, because one read can take seconds.
     fn next_client(&self, config: &NodeConfig) -> Option<ClientKey> {
         let jobs_max = (config.remote_log_reader_threads as usize * 4 / 5).max(1);
-        let has_room = |client: &ClientKey| self.clients.values().filter(|other| *other == client).count() < jobs_max;
+        let has_room =
+            |client: &ClientKey| self.running.values().filter(|job| job.client == Some(*client)).count() < jobs_max;
         self.waiting.iter().map(|(client, _)| client).find(has_room)
     }
 
@@ -141,11 +166,9 @@ impl Reads {
         self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
         while self.has_free_reader(world.config) && self.throttled_until_ms.is_none() {
             let Some(client) = self.next_client(world.config) else { break };
-            let limit = world.config.remote_log_manager_fetch_max_bytes_per_second as f64;
-            let reserved = self.running.values().flatten().map(Read::reserved_bytes).sum();
-            let wait_ms = self.quota.wait_with_ms(reserved, limit, now_ms);
+            let wait_ms = self.quota.wait_ms(world.config, now_ms);
             if wait_ms > 0 {
-                self.throttled_until_ms = Some(now_ms + wait_ms.min(1_000));
+                self.throttled_until_ms = Some(now_ms + wait_ms);
                 break;
             }
             let read = self.waiting.update(client, VecDeque::pop_front).expect("no queue is empty");
@@ -153,6 +176,7 @@ impl Reads {
             self.waiting_fetches -= usize::from(!read.is_search());
             self.begin(read, partitions, replicas, world, outcomes);
         }
+        self.late.expire(now_ms);
         if self.expiry_ms <= now_ms {
             self.expire(replicas, world);
         }
@@ -194,8 +218,14 @@ impl Reads {
 
     fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, outcomes: &mut Vec<Outcome>) {
         self.next_job += 1;
-        self.clients.extend(read.as_ref().map(|read| (self.next_job, read.request.client)));
-        self.running.insert(self.next_job, read);
+        let request = read.as_ref().map(|read| &read.request);
+        let query = match request.map(|request| request.query) {
+            Some(RemoteQuery::Records { query, .. }) => Some(query),
+            _ => None,
+        };
+        query.iter().for_each(|query| self.quota.begin(query.bytes_max));
+        let client = request.map(|request| request.client);
+        self.running.insert(self.next_job, RunningJob { key, client, query, read });
         outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
     }
 
@@ -232,8 +262,10 @@ impl Reads {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        self.clients.remove(&job);
-        let read = self.running.remove(&job).flatten();
+        let Some(RunningJob { query, read, .. }) = self.running.remove(&job) else { return };
+        // The store has delivered these bytes, even if their fetch is over.
+        let bytes = if let JobResult::Records(Ok(records)) = &result { records.bytes.len() } else { 0 };
+        query.iter().for_each(|query| self.quota.end(query.bytes_max, bytes, world.now.mono_ms));
         self.throttled_until_ms = None;
         let records = match result {
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => {
@@ -245,33 +277,32 @@ impl Reads {
             JobResult::Records(Ok(records)) => records,
             _ => return,
         };
-        // The store has delivered these bytes, even if their fetch is over.
-        self.quota.record(records.bytes.len() as f64, world.now.mono_ms);
-        let Some(read) = read else { return };
-        let RemoteQuery::Records { query, .. } = read.request.query else {
-            unreachable!("a job returns the result of its kind")
+        let query = query.expect("a job returns the result of its kind");
+        let mut entry = partitions.get_mut(&key);
+        entry.iter_mut().for_each(|entry| entry.read_failure = None);
+        let read = match read {
+            Some(read) if replicas.awaits_remote_read(&read.request) => read,
+            over => {
+                let bytes_max = MemoryBudget::of(world.config).late_remote_records();
+                self.late.keep((key, query), records, bytes_max, world.now.mono_ms);
+                return over.into_iter().for_each(|read| read.time_out(replicas, world));
+            }
         };
-        let is_wanted = replicas.awaits_remote_read(&read.request);
-        let found = partitions.get_mut(&key).zip(replicas.get_mut(key));
-        let Some((entry, partition)) = found.filter(|(_, partition)| records.belong_to(partition.log())) else {
-            return read.answer(Ok(ReadAnswer::Nothing), replicas, world);
-        };
-        entry.read_failure = None;
-        let (log, next) = (partition.log(), records.headers.last().map_or(query.offset, |last| last.next_offset()));
-        if is_wanted
-            && self.waiting_fetches == 0
+        if self.waiting_fetches == 0
             && self.running.len() * 2 < world.config.remote_log_reader_threads as usize
+            && let Some((entry, partition)) = entry.zip(replicas.get_mut(key))
+            && let Some(last) = records.headers.last()
+            && let Some(job) = entry.state.remote().read_ahead(partition.log(), last.next_offset())
         {
-            entry.state.remote().read_ahead(log, next).into_iter().for_each(|job| self.run(key, None, job, outcomes));
+            self.run(key, None, job, outcomes);
         }
-        let records = log.remote_records(query.offset, records.bytes, records.headers, records.aborted);
-        read.answer(Ok(ReadAnswer::Records(records)), replicas, world);
+        deliver(read, &query, records, replicas, world);
     }
 
     /// This also drops the reads that nobody waits for any more.
     fn expire(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         let is_due = |read: &mut Read| read.deadline_ms <= world.now.mono_ms;
-        let mut late: Vec<Read> = self.running.values_mut().filter_map(|read| read.take_if(is_due)).collect();
+        let mut late: Vec<Read> = self.running.values_mut().filter_map(|job| job.read.take_if(is_due)).collect();
         let is_over = |read: &mut Read| is_due(read) || !replicas.awaits_remote_read(&read.request);
         late.extend(self.unloaded.extract_if(.., is_over));
         let clients: Vec<_> = self.waiting.iter().map(|(client, _)| client).collect();
@@ -291,9 +322,20 @@ impl Reads {
             read.answer(Err(ErrorCode::KafkaStorageError), replicas, world);
         }
         let waiting = self.waiting.iter().flat_map(|(_, queue)| queue);
-        let all = waiting.chain(&self.unloaded).chain(self.running.values().flatten()).chain(&self.failed);
+        let running = self.running.values().filter_map(|job| job.read.as_ref());
+        let all = waiting.chain(&self.unloaded).chain(running).chain(&self.failed);
         // Many reads with close deadlines end in one scan.
         let earliest_ms = all.map(|read| read.deadline_ms).min();
         self.expiry_ms = earliest_ms.map_or(i64::MAX, |at_ms| at_ms.max(world.now.mono_ms + 20));
     }
+}
+
+fn deliver(read: Read, query: &RecordQuery, records: RemoteRecords, replicas: &mut Replicas, world: &World<'_>) {
+    let answer = match replicas.get_mut(read.request.key).map(|partition| partition.log()) {
+        Some(log) if records.belong_to(log) => {
+            ReadAnswer::Records(log.remote_records(query.offset, records.bytes, records.headers, records.aborted))
+        }
+        _ => ReadAnswer::Nothing,
+    };
+    read.answer(Ok(answer), replicas, world);
 }

@@ -16,6 +16,7 @@ use remote::RemoteSegment;
 use storage::{EpochEnd, LeaderStart, RemoteState, Truncation};
 use tiering::JobResult;
 
+use super::status::store_cause;
 use super::steps::grace_ms;
 use super::{Entry, Failure, JobOf, Outcome, Partitions, Request, Response, list_offset, listed_offset, listed_start};
 use crate::links::Outgoing;
@@ -41,8 +42,10 @@ struct Restore {
     end: Offset,
     /// The follower joins the ISR with its first fetch, so it cannot wait for a response to learn this.
     leader_start: Option<LeaderStart>,
-    /// The timestamp that names the offset at which the follower continues at the earliest.
-    wanted: i64,
+    /// The follower also leaves out the leader's local records that have a copy (KIP-1023).
+    // DIFFERS: Kafka trusts those copies, although a move then deletes the last local ones. Here their objects have to be complete.
+    skips_copied: bool,
+    leader_local_start: Option<Offset>,
     stage: Stage,
 }
 
@@ -107,11 +110,21 @@ impl Restore {
             Stage::Listing(EARLIEST) => {
                 self.leader_start =
                     Some(listed_start(response).map_err(|code| format!("the leader answers {}", code.name()))?);
-                return Ok(Stage::Listing(self.wanted));
+                return Ok(Stage::Listing(EARLIEST_LOCAL));
             }
-            Stage::Listing(timestamp) => match listed_offset(response) {
+            Stage::Listing(EARLIEST_PENDING_UPLOAD) => match listed_offset(response) {
                 Ok(start) if start > self.end => entry.state.remote().restore_points(start),
-                _ if *timestamp == EARLIEST_PENDING_UPLOAD => return Ok(Stage::Listing(EARLIEST_LOCAL)),
+                _ => {
+                    self.skips_copied = false;
+                    return Ok(Stage::Listing(EARLIEST_LOCAL));
+                }
+            },
+            Stage::Listing(_) => match listed_offset(response) {
+                Ok(start) if self.skips_copied => {
+                    self.leader_local_start = Some(start);
+                    return Ok(Stage::Listing(EARLIEST_PENDING_UPLOAD));
+                }
+                Ok(start) if start > self.end => entry.state.remote().restore_points(start),
                 Ok(start) => {
                     return Err(format!(
                         "the leader refuses offset {}, although its segments begin at {start}",
@@ -152,13 +165,16 @@ impl Restores {
     ) {
         let Some(partition) = replicas.get(key).filter(|_| !self.0.contains_key(&key)) else { return };
         let Some(leader) = partition.followed_leader() else { return };
-        let skips_copied = world.config.follower_fetch_last_tiered_offset_enable && partition.log().size_bytes() == 0;
+        let skips_copied = world.config.follower_fetch_last_tiered_offset_enable
+            && partition.log().size_bytes() == 0
+            && !entry.distrusts_copies;
         let restore = Restore {
             leader,
             leader_epoch: partition.leader_epoch(),
             end: partition.log().end_offset(),
             leader_start: None,
-            wanted: if skips_copied { EARLIEST_PENDING_UPLOAD } else { EARLIEST_LOCAL },
+            skips_copied,
+            leader_local_start: None,
             stage: Stage::Listing(EARLIEST),
         };
         outcomes.extend(restore.ask(key, &entry.topic, world));
@@ -209,10 +225,9 @@ impl Restores {
                 fail(*key, entry, "it first replaces a missing or damaged copy of its own records".to_owned(), world);
                 return false;
             }
-            outcomes.push(Outcome::Run(
-                JobOf::Restore(*key),
-                entry.state.remote().restore(partition.log(), segment.clone()),
-            ));
+            let skipped_from = restore.leader_local_start.filter(|_| restore.skips_copied);
+            let job = entry.state.remote().restore(partition.log(), segment.clone(), skipped_from);
+            outcomes.push(Outcome::Run(JobOf::Restore(*key), job));
             (restore.stage, free) = (Stage::Reading, free - 1);
             true
         });
@@ -236,13 +251,14 @@ impl Restores {
                     offset = state.end.0,
                     "the follower continues behind remote storage"
                 );
-                entry.restore_failure = None;
+                (entry.restore_failure, entry.distrusts_copies) = (None, false);
                 let state = RemoteState { leader_start: restore.leader_start, ..state };
                 replicas.truncate(key, Truncation::SkipToRemoteEnd(Arc::new(state)), world);
             }
             Ok(_) => {}
             Err(failure) => {
                 entry.state.remote().on_read_failed(&failure);
+                entry.distrusts_copies |= store_cause(&failure.error).is_none();
                 fail(key, entry, failure.error.to_string(), world);
             }
         }

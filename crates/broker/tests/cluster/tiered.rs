@@ -22,7 +22,13 @@ pub(super) const TIERED: [(&str, &str); 3] =
 
 /// Returns three brokers and the topic `t`. Its 14 records have their offsets as values, and those below 12 are only remote.
 pub(super) fn tiered(replicas: i16, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
-    let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
+    tiered_with("", replicas, configs)
+}
+
+/// The brokers also have this setting.
+fn tiered_with(setting: &str, replicas: i16, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
+    let settings = format!("{SETTINGS}{setting}\n");
+    let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), &settings);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, replicas, &[&TIERED, configs].concat());
     cluster.run(500);
@@ -701,4 +707,61 @@ fn an_unreadable_partition_does_not_use_up_a_fetch_every_time() {
         let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
         response.responses[0].partitions[1].records.as_ref().is_some_and(|records| !records.is_empty())
     }));
+}
+
+#[test]
+fn records_that_arrive_after_their_fetch_go_to_the_next_one() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    let (leader, local) = (cluster.leader(topic), cluster.create_topic_on(&[cluster.leader(topic)], "local"));
+    cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
+    let mut both = fetch_request(topic, 0);
+    both.topics.extend(fetch_request(local, 0).topics);
+    let has_remote_records = |cluster: &mut Cluster| {
+        cluster.is_store_hung = true;
+        let bytes = cluster.ask(leader, ApiKey::Fetch, 17, &both);
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+        response.responses[0].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty())
+    };
+    let reads = cluster.tiering(leader).traffic.fetches.requests;
+    assert!((0..3).all(|_| !has_remote_records(&mut cluster)));
+    cluster.release_disks();
+    cluster.run(100);
+    assert_eq!(cluster.tiering(leader).traffic.fetches.requests, reads + 1, "the three fetches share one read");
+    assert!(has_remote_records(&mut cluster));
+}
+
+#[test]
+fn the_fetch_quota_allows_no_burst_after_an_idle_time() {
+    let (mut cluster, topic) = tiered_with("remote.log.manager.fetch.max.bytes.per.second=1000", 3, &[]);
+    let read = |cluster: &mut Cluster| {
+        let bytes = cluster.ask(cluster.leader(topic), ApiKey::Fetch, 17, &fetch_request(topic, 0));
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+        response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.bytes().len() as i64)
+    };
+    let bytes = read(&mut cluster);
+    cluster.run(8_000);
+    let begun_ms = cluster.now.mono_ms;
+    assert!(bytes > 0 && (0..11).all(|_| read(&mut cluster) == bytes));
+    let rate = 10 * bytes * 1_000 / (cluster.now.mono_ms - begun_ms);
+    assert!((1_000..1_300).contains(&rate), "{rate} bytes in each simulated second");
+}
+
+#[test]
+fn a_new_replica_skips_copied_records_only_if_their_objects_exist() {
+    for is_lost in [false, true] {
+        let (mut cluster, topic) = tiered_with("follower.fetch.last.tiered.offset.enable=true", 1, &[]);
+        cluster.set("local.retention.bytes", "100000");
+        cluster.write_numbers(topic, 14..26);
+        cluster.run_until("the segments are copied", |cluster| cluster.remote_segments().contains(&20));
+        cluster.run(1_000);
+        if is_lost {
+            cluster.store.remove(&cluster.remote_log(16));
+        }
+        let new = cluster.leader(topic) % 3 + 1;
+        cluster.reassign_tiered(1, vec![new]);
+        cluster.run_until("the move ends", |cluster| cluster.partition(topic, 0).replicas == [new]);
+        cluster.run(3_000);
+        assert_eq!(cluster.consume(topic, 0), numbers(0..26));
+        assert_eq!(cluster.local_segments(new)[0], if is_lost { 12 } else { 24 });
+    }
 }

@@ -22,7 +22,7 @@ impl Cluster {
         line.clone()
     }
 
-    fn tiering(&self, id: i32) -> TieringStatus {
+    pub(super) fn tiering(&self, id: i32) -> TieringStatus {
         self.members[&id]
             .node
             .as_ref()

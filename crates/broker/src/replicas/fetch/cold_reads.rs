@@ -252,9 +252,11 @@ impl ColdReads {
         None
     }
 
-    /// The time until which a fetch that has other records waits for remote storage. A stalled store delays no fetch.
+    /// The time until which a fetch that has other records waits for remote storage. A stalled store delays it only until
+    /// its reads have begun, or have found the records of an earlier fetch.
     pub fn remote_wait_end_ms(&self, world: &World<'_>) -> i64 {
-        self.remote_pending_ms.unwrap_or(world.now.mono_ms) + world.config.remote_fetch_max_wait_ms
+        let now_ms = world.now.mono_ms;
+        (self.remote_pending_ms.unwrap_or(now_ms) + world.config.remote_fetch_max_wait_ms).max(now_ms + 1)
     }
 
     /// Whether the read's owner has not canceled it.
