@@ -215,13 +215,18 @@ impl RemoteLogs {
         self.stored.extract_if(.., |key, _| !complete.contains(key.as_str())).collect()
     }
 
+    /// The operator reports this too, because it may enable tiering again before the next check.
+    pub fn on_untiered(&mut self) {
+        (self.is_purging, self.purge_end) = (true, None);
+    }
+
     /// A topic that leaves tiered storage gives up all records that the store has until every node knows that it is tiered again.
     fn follow_purge(&mut self, nodes: &[(&Node, &MemDisk)]) {
         let offset = |node: &Node| node.status().metadata_offset;
         let newest = nodes.iter().map(|(node, _)| *node).max_by_key(|node| offset(node));
         if let Some(newest) = newest.filter(|node| node.image().topic(ARCHIVE).is_some()) {
             if !crate::tiered::is_tiered(newest.image()) {
-                (self.is_purging, self.purge_end) = (true, None);
+                self.on_untiered();
             } else if self.is_purging && self.purge_end.is_none() {
                 self.purge_end = Some(offset(newest));
             }

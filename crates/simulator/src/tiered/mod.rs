@@ -201,9 +201,8 @@ fn find_due_work(world: &World, scenario: Scenario) -> Option<String> {
         if of.size_bytes > 0 {
             return Some(format!("{name} still has {} bytes in {} segments", of.size_bytes, of.segments));
         }
-        // When a topic leaves tiered storage, each replica starts at its own first segment.
-        let has_own_start = scenario.removal == Removal::DisableTiering;
-        let start_max = if has_own_start { world.checkers.remote_logs.required_start(of) } else { 0 };
+        // A replica keeps a start that its own segments' retention, an unfinished delete-records or the end of tiering has raised.
+        let start_max = world.checkers.remote_logs.required_start(of);
         if !(leader.log_start..=leader.log_start.max(start_max)).contains(&of.log_start)
             || (expires && of.log_start < of.log_end)
         {
