@@ -100,6 +100,8 @@ mod suspect_leader;
 mod tiered;
 #[path = "cluster/tiered_elections.rs"]
 mod tiered_elections;
+#[path = "cluster/tiered_reads.rs"]
+mod tiered_reads;
 #[path = "cluster/tiered_repairs.rs"]
 mod tiered_repairs;
 #[path = "cluster/tiered_reports.rs"]

@@ -106,7 +106,21 @@ pub fn of_response(status: u16, body: &str) -> StoreError {
 /// Returns the first line of an element of an XML error, or nothing.
 fn field(body: &str, name: &str) -> String {
     let start = body.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
-    printable(start.split(['<', '\n']).next().unwrap_or_default().trim())
+    printable(&unescape(start.split(['<', '\n']).next().unwrap_or_default().trim()))
+}
+
+/// Decodes XML's entities, and the numeric ones that servers write for quotes.
+pub fn unescape(text: &str) -> String {
+    let entities = [
+        ("&lt;", "<"),
+        ("&gt;", ">"),
+        ("&quot;", "\""),
+        ("&#34;", "\""),
+        ("&apos;", "'"),
+        ("&#39;", "'"),
+        ("&amp;", "&"),
+    ];
+    entities.iter().fold(text.to_owned(), |text, (entity, character)| text.replace(entity, character))
 }
 
 fn printable(text: &str) -> String {

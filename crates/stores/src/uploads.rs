@@ -13,6 +13,7 @@ use object_store::path::Path;
 use ureq::http::header::AUTHORIZATION;
 
 use crate::credentials::Provider;
+use crate::errors::unescape;
 use crate::http::encode;
 
 pub enum Authorization {
@@ -70,7 +71,5 @@ fn common_prefix(keys: &[String]) -> &str {
 }
 
 fn element(xml: &str, name: &str) -> Option<String> {
-    let text = xml.split_once(&format!("<{name}>"))?.1.split('<').next()?;
-    let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&amp;", "&")];
-    Some(entities.iter().fold(text.to_owned(), |text, (entity, character)| text.replace(entity, character)))
+    Some(unescape(xml.split_once(&format!("<{name}>"))?.1.split('<').next()?))
 }

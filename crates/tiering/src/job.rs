@@ -4,13 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use protocol::{Offset, PartitionKey};
-use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::{
     EarlierTransactions, ExportedSegment, LocalBatches, ProducerStates, RemoteState, SegmentExport, TimestampOffset,
 };
 
 use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
 use crate::repair::{RepairAnswer, RepairRead};
+use crate::skipped::SkippedRecords;
 
 pub enum Job {
     /// Gets the producer snapshot at the end of a local segment, if the log lacks it. A copy with the same end has it, and a replay is the
@@ -33,11 +34,11 @@ pub enum Job {
     Search(Box<TimeSearch>),
     Repair(Box<RepairRead>),
     /// Reads the state from which a follower continues behind `segment`. `replaced` hold the records that the follower has now, if all
-    /// of them are in remote storage. `skipped` hold records that the leader still has, and may be the last to have.
+    /// of them are in remote storage.
     Restore {
         segment: Arc<RemoteSegment>,
         replaced: Option<Vec<(Arc<RemoteSegment>, LocalBatches)>>,
-        skipped: Vec<Arc<RemoteSegment>>,
+        skipped: Option<SkippedRecords>,
     },
 }
 
@@ -90,10 +91,10 @@ impl Job {
             Job::Search(search) => JobResult::Offset(search.run(store)),
             Job::Repair(read) => JobResult::Repair(read.run(store)),
             Job::Restore { segment, replaced, skipped } => {
-                let check = |copy: &Arc<RemoteSegment>| store.verify(copy, Depth::Objects).map_err(ReadError::of(copy));
-                JobResult::State(
-                    skipped.iter().try_for_each(check).and_then(|()| restore(store, &segment, replaced.as_deref())),
-                )
+                let check = |state: RemoteState| {
+                    skipped.iter().try_for_each(|of| of.check(store, &state.epochs)).map(|()| state)
+                };
+                JobResult::State(restore(store, &segment, replaced.as_deref()).and_then(check))
             }
         }
     }

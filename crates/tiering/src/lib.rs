@@ -17,6 +17,7 @@ mod record;
 mod remote_log;
 mod repair;
 mod retention;
+mod skipped;
 mod step;
 mod summary;
 mod troubles;

@@ -239,9 +239,10 @@ impl TieredPartition {
             return Some(Step::Wait(Task::Verify));
         }
         self.activity = Activity::Resuming(segment.clone());
+        let end = segment.end;
         Some(Step::Run(match log.size_bytes() {
-            0 => Job::Restore { segment, replaced: Some(Vec::new()), skipped: Vec::new() },
-            _ => self.remote.restore(log, segment, None),
+            0 => Job::Restore { segment, replaced: Some(Vec::new()), skipped: None },
+            _ => self.remote.restore(log, segment, end),
         }))
     }
 

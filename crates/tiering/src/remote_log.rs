@@ -14,6 +14,7 @@ use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, end_of};
 use crate::lost_epochs::epochs_below;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, DeleteFinished, DeleteStarted};
+use crate::skipped::SkippedRecords;
 use crate::unused::UnusedCopies;
 use crate::{Annotations, Catalog, Job, MetadataRecord, ReadError};
 
@@ -186,15 +187,15 @@ impl RemoteLog {
         (offset > log.local_start()).then_some(LeaderStart { offset, ..leader })
     }
 
-    /// `skipped_from` is the leader's local start, if the follower leaves out records that it could fetch.
-    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>, skipped_from: Option<Offset>) -> Job {
-        let is_skipped =
-            |of: &&Arc<RemoteSegment>| skipped_from.is_some_and(|from| of.end > from) && of.start < segment.end;
-        let skipped = self.catalog.segments(CopyFinished).filter(is_skipped).cloned().collect();
+    /// Another replica has the records from `leader_local_start` on.
+    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>, leader_local_start: Offset) -> Job {
+        let offsets = leader_local_start..segment.end;
+        let copies = self.catalog.segments(CopyFinished).filter(|of| of.end > offsets.start && of.start < offsets.end);
+        let skipped = SkippedRecords::new(offsets.clone(), copies.cloned().collect());
         let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
         let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
         let is_covered = coverage.reach(local.start, |extent| !extent.is_suspect) >= local.end;
         let replaced = extents.map(|extent| (extent.segment.clone(), log.local_batches(extent.offsets.clone())));
-        Job::Restore { segment, replaced: is_covered.then(|| replaced.collect()), skipped }
+        Job::Restore { segment, replaced: is_covered.then(|| replaced.collect()), skipped: Some(skipped) }
     }
 }

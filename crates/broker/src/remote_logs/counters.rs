@@ -59,7 +59,7 @@ impl RunningJob {
             Job::Read(_) | Job::ReadAhead(..) | Job::Search(_) | Job::Repair(_) => (READ, 1, 0),
             Job::Restore { replaced, skipped, .. } => {
                 let bytes = replaced.iter().flatten().map(|(of, _)| of.size).fold(0, u32::saturating_add);
-                (RESTORE, 1 + skipped.len() as i64, bytes)
+                (RESTORE, skipped.as_ref().map_or(0, |of| of.copy_count() as i64).max(1), bytes)
             }
         };
         Some(RunningJob {

@@ -7,7 +7,7 @@ use protocol::PartitionKey;
 use storage::RecordQuery;
 use tiering::RemoteRecords;
 
-const KEEP_MS: i64 = 10_000;
+const KEEP_MS: i64 = 60_000;
 /// This bounds a lookup if the records are small.
 const ENTRIES_MAX: usize = 256;
 

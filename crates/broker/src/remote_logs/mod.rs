@@ -114,8 +114,8 @@ struct Entry {
     observation: status::Observation,
     read_failure: Option<Failure>,
     restore_failure: Option<Failure>,
-    /// This empty follower has found a copy that it cannot read, so it fetches all of its leader's local records.
-    distrusts_copies: bool,
+    /// The end of the segment behind which this follower has last failed to continue, although the store has answered.
+    failed_restore_end: Option<Offset>,
 }
 
 impl Entry {
@@ -242,8 +242,7 @@ impl RemoteLogs {
     }
 
     pub fn begin_read(&mut self, read: RemoteRead, replicas: &mut Replicas, world: &World<'_>) {
-        self.reads.add(read, replicas, world);
-        // A fetch that does not wait for a stalled store cancels its read in this turn. One that has begun shows when the store is back.
+        self.reads.add(read, world.now.mono_ms);
         self.reads.poll(&mut self.partitions, replicas, world, &mut self.outcomes);
         self.deadline_ms = i64::MIN;
     }

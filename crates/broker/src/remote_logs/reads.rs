@@ -1,7 +1,7 @@
 //! Clients' reads from remote storage. Clients take turns for the readers, and every read is answered by its deadline, even if its
 //! worker still waits for the store.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
@@ -36,6 +36,11 @@ impl Read {
         if let RemoteQuery::Records { query, is_check: false } = self.request.query { Some(query) } else { None }
     }
 
+    /// Records are read even if their fetch is over, because the next one may not wait for them either.
+    fn is_wanted(&self, replicas: &Replicas) -> bool {
+        self.shared_query().is_some() || replicas.awaits_remote_read(&self.request)
+    }
+
     fn answer(self, result: Result<ReadAnswer, ErrorCode>, replicas: &mut Replicas, world: &World<'_>) {
         replicas.on_remote_read(self.request, result, world);
     }
@@ -57,6 +62,8 @@ struct RunningJob {
 }
 
 pub(super) struct Reads {
+    /// The next poll admits these.
+    arrived: Vec<Read>,
     waiting: ClientQueues<Read>,
     /// The number of waiting reads of records.
     waiting_fetches: usize,
@@ -76,6 +83,7 @@ pub(super) struct Reads {
 impl Reads {
     pub fn new(config: &NodeConfig) -> Reads {
         Reads {
+            arrived: Vec::new(),
             waiting: ClientQueues::default(),
             waiting_fetches: 0,
             unloaded: Vec::new(),
@@ -97,12 +105,27 @@ impl Reads {
         self.expiry_ms.min(self.throttled_until_ms.unwrap_or(i64::MAX)).min(self.late.next_deadline())
     }
 
-    pub fn add(&mut self, request: RemoteRead, replicas: &mut Replicas, world: &World<'_>) {
+    /// [`Reads::poll`] has to follow.
+    pub fn add(&mut self, request: RemoteRead, now_ms: i64) {
         let wait_ms =
             if let RemoteQuery::Search { timeout_ms, .. } = request.query { timeout_ms } else { RECORDS_WAIT_MS };
-        let read =
-            Read { request, began_ms: world.now.mono_ms, deadline_ms: world.now.mono_ms.saturating_add(wait_ms) };
+        let read = Read { request, began_ms: now_ms, deadline_ms: now_ms.saturating_add(wait_ms) };
         self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
+        self.arrived.push(read);
+    }
+
+    /// Queues a read for a reader, unless it needs none.
+    fn admit(&mut self, read: Read, partitions: &mut Partitions, replicas: &mut Replicas, world: &World<'_>) {
+        let key = read.request.key;
+        if let RemoteQuery::Search { timestamp, local, .. } = read.request.query
+            && let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key))
+        {
+            if !entry.is_loaded {
+                return self.unloaded.push(read);
+            } else if entry.state.remote().search(partition.log(), timestamp, local).is_none() {
+                return read.answer(Ok(ReadAnswer::Offset(local)), replicas, world);
+            }
+        }
         let Some(read) = self.reuse(read, replicas, world) else { return };
         let is_full = self.waiting_fetches >= world.config.remote_log_reader_max_pending_tasks as usize;
         // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR while its readers' queue is full. Here the fetch gets no records, and a client
@@ -110,10 +133,11 @@ impl Reads {
         if is_full && !read.is_search() && self.waiting.iter().any(|(client, _)| client == read.request.client) {
             return read.time_out(replicas, world);
         }
-        self.enqueue(read);
+        self.waiting_fetches += usize::from(!read.is_search());
+        self.waiting.update(read.request.client, |queue| queue.push_back(read));
     }
 
-    /// Gives a read the records or the running job of an earlier fetch that is over. Returns the read if there is neither.
+    /// Gives a read the records, the running job or the place in the queue of an earlier fetch that is over. Returns the read otherwise.
     fn reuse(&mut self, read: Read, replicas: &mut Replicas, world: &World<'_>) -> Option<Read> {
         let (key, Some(query)) = (read.request.key, read.shared_query()) else { return Some(read) };
         if replicas.awaits_remote_read(&read.request)
@@ -122,36 +146,51 @@ impl Reads {
             deliver(read, &query, records, replicas, world);
             return None;
         }
+        let is_over = |earlier: &Read| !replicas.awaits_remote_read(&earlier.request);
         let is_match = |job: &&mut RunningJob| {
             job.key == key
                 && job.query.is_some_and(|earlier| answers(&earlier, &query))
-                && job.read.as_ref().is_none_or(|earlier| !replicas.awaits_remote_read(&earlier.request))
+                && job.read.as_ref().is_none_or(is_over)
         };
-        let Some(job) = self.running.values_mut().find(is_match) else { return Some(read) };
-        job.read.replace(read)?.time_out(replicas, world);
-        None
-    }
-
-    fn enqueue(&mut self, read: Read) {
-        self.waiting_fetches += usize::from(!read.is_search());
-        self.waiting.update(read.request.client, |queue| queue.push_back(read));
+        let replaced = match self.running.values_mut().find(is_match) {
+            Some(job) => Ok(job.read.replace(read)?),
+            None => self.waiting.update(read.request.client, |queue| {
+                let is_same =
+                    |of: &Read| of.request.key == key && of.shared_query().is_some_and(|of| of.offset == query.offset);
+                match queue.iter_mut().find(|earlier| is_same(earlier) && is_over(earlier)) {
+                    Some(earlier) => Ok(std::mem::replace(earlier, read)),
+                    None => Err(read),
+                }
+            }),
+        };
+        replaced.map(|earlier| earlier.time_out(replicas, world)).err()
     }
 
     pub fn on_loaded(&mut self, key: PartitionKey) {
-        let ready: Vec<Read> = self.unloaded.extract_if(.., |read| read.request.key == key).collect();
-        ready.into_iter().for_each(|read| self.enqueue(read));
+        self.arrived.extend(self.unloaded.extract_if(.., |read| read.request.key == key));
     }
 
     fn has_free_reader(&self, config: &NodeConfig) -> bool {
         self.running.len() < config.remote_log_reader_threads as usize
     }
 
-    /// A client leaves a fifth of the readers to the others, because one read can take seconds.
-    fn next_client(&self, config: &NodeConfig) -> Option<ClientKey> {
-        let jobs_max = (config.remote_log_reader_threads as usize * 4 / 5).max(1);
-        let has_room =
-            |client: &ClientKey| self.running.values().filter(|job| job.client == Some(*client)).count() < jobs_max;
-        self.waiting.iter().map(|(client, _)| client).find(has_room)
+    /// Returns the next read and ends its client's turn. A client leaves a fifth of the readers to the others, because one read can take
+    /// seconds. Only reads of records wait for the quota.
+    fn take_next(&mut self, world: &World<'_>) -> Option<Read> {
+        let jobs_max = (world.config.remote_log_reader_threads as usize * 4 / 5).max(1);
+        if self.waiting_fetches > 0 && self.throttled_until_ms.is_none() {
+            let wait_ms = self.quota.wait_ms(world.config, world.now.mono_ms);
+            self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
+        }
+        let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
+        let may_begin = |read: &Read| read.is_search() || self.throttled_until_ms.is_none();
+        let mut queues = self.waiting.iter().filter(|(client, _)| has_room(*client));
+        let (client, at) = queues.find_map(|(client, queue)| Some((client, queue.iter().position(may_begin)?)))?;
+        drop(queues);
+        let read = self.waiting.update(client, |queue| queue.remove(at))?;
+        self.waiting.end_turn(client);
+        self.waiting_fetches -= usize::from(!read.is_search());
+        Some(read)
     }
 
     /// Begins the reads that have a reader, and answers those whose time is up.
@@ -164,16 +203,12 @@ impl Reads {
     ) {
         let now_ms = world.now.mono_ms;
         self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
-        while self.has_free_reader(world.config) && self.throttled_until_ms.is_none() {
-            let Some(client) = self.next_client(world.config) else { break };
-            let wait_ms = self.quota.wait_ms(world.config, now_ms);
-            if wait_ms > 0 {
-                self.throttled_until_ms = Some(now_ms + wait_ms);
-                break;
-            }
-            let read = self.waiting.update(client, VecDeque::pop_front).expect("no queue is empty");
-            self.waiting.end_turn(client);
-            self.waiting_fetches -= usize::from(!read.is_search());
+        for read in std::mem::take(&mut self.arrived) {
+            self.admit(read, partitions, replicas, world);
+        }
+        while self.has_free_reader(world.config)
+            && let Some(read) = self.take_next(world)
+        {
             self.begin(read, partitions, replicas, world, outcomes);
         }
         self.late.expire(now_ms);
@@ -191,7 +226,7 @@ impl Reads {
         outcomes: &mut Vec<Outcome>,
     ) {
         let key = read.request.key;
-        let is_wanted = replicas.awaits_remote_read(&read.request) && replicas.has_room_for_remote_read(&read.request);
+        let is_wanted = read.is_wanted(replicas) && replicas.has_room_for_remote_read(&read.request);
         let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key)).filter(|_| is_wanted) else {
             let result = if is_wanted { Err(ErrorCode::KafkaStorageError) } else { Ok(ReadAnswer::Nothing) };
             return read.answer(result, replicas, world);
@@ -303,7 +338,7 @@ impl Reads {
     fn expire(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         let is_due = |read: &mut Read| read.deadline_ms <= world.now.mono_ms;
         let mut late: Vec<Read> = self.running.values_mut().filter_map(|job| job.read.take_if(is_due)).collect();
-        let is_over = |read: &mut Read| is_due(read) || !replicas.awaits_remote_read(&read.request);
+        let is_over = |read: &mut Read| is_due(read) || !read.is_wanted(replicas);
         late.extend(self.unloaded.extract_if(.., is_over));
         let clients: Vec<_> = self.waiting.iter().map(|(client, _)| client).collect();
         for client in clients {

@@ -32,7 +32,8 @@ enum Stage {
     /// The leader is asked about the last of these segments.
     Confirming(Vec<Arc<RemoteSegment>>),
     Ready(Arc<RemoteSegment>),
-    Reading,
+    /// A worker reads the state at this offset.
+    Reading(Offset),
 }
 
 struct Restore {
@@ -43,9 +44,8 @@ struct Restore {
     /// The follower joins the ISR with its first fetch, so it cannot wait for a response to learn this.
     leader_start: Option<LeaderStart>,
     /// The follower also leaves out the leader's local records that have a copy (KIP-1023).
-    // DIFFERS: Kafka trusts those copies, although a move then deletes the last local ones. Here their objects have to be complete.
     skips_copied: bool,
-    leader_local_start: Option<Offset>,
+    leader_local_start: Offset,
     stage: Stage,
 }
 
@@ -99,7 +99,7 @@ impl Restore {
                     ..Default::default()
                 })
             }
-            Stage::Ready(_) | Stage::Reading => return None,
+            Stage::Ready(_) | Stage::Reading(_) => return None,
         };
         Some(Outcome::Ask { broker: self.leader, purpose: Request::Restore(key), request })
     }
@@ -121,10 +121,19 @@ impl Restore {
             },
             Stage::Listing(_) => match listed_offset(response) {
                 Ok(start) if self.skips_copied => {
-                    self.leader_local_start = Some(start);
+                    self.leader_local_start = start;
                     return Ok(Stage::Listing(EARLIEST_PENDING_UPLOAD));
                 }
-                Ok(start) if start > self.end => entry.state.remote().restore_points(start),
+                Ok(start) if start > self.end => {
+                    self.leader_local_start = start;
+                    let mut points = entry.state.remote().restore_points(start);
+                    // A later segment needs the same copies as the one that has failed, so the earlier ones get another try first.
+                    let is_earlier = |point: &Arc<RemoteSegment>| Some(point.end) < entry.failed_restore_end;
+                    if points.iter().any(is_earlier) {
+                        points.retain(is_earlier);
+                    }
+                    points
+                }
                 Ok(start) => {
                     return Err(format!(
                         "the leader refuses offset {}, although its segments begin at {start}",
@@ -144,7 +153,7 @@ impl Restore {
                 segments.retain(|segment| Some(last_epoch(segment)) != asked || is_confirmed(segment));
                 std::mem::take(segments)
             }
-            Stage::Ready(_) | Stage::Reading => unreachable!("these stages send no request"),
+            Stage::Ready(_) | Stage::Reading(_) => unreachable!("these stages send no request"),
         };
         match segments.is_empty() {
             true => Err("__remote_log_metadata lists no segment that reaches the leader's local start".to_owned()),
@@ -167,14 +176,14 @@ impl Restores {
         let Some(leader) = partition.followed_leader() else { return };
         let skips_copied = world.config.follower_fetch_last_tiered_offset_enable
             && partition.log().size_bytes() == 0
-            && !entry.distrusts_copies;
+            && entry.failed_restore_end.is_none();
         let restore = Restore {
             leader,
             leader_epoch: partition.leader_epoch(),
             end: partition.log().end_offset(),
             leader_start: None,
             skips_copied,
-            leader_local_start: None,
+            leader_local_start: Offset::ZERO,
             stage: Stage::Listing(EARLIEST),
         };
         outcomes.extend(restore.ask(key, &entry.topic, world));
@@ -206,7 +215,7 @@ impl Restores {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let reading = self.0.values().filter(|restore| matches!(restore.stage, Stage::Reading)).count();
+        let reading = self.0.values().filter(|restore| matches!(restore.stage, Stage::Reading(_))).count();
         let mut free = (world.config.remote_log_manager_follower_thread_pool_size as usize).saturating_sub(reading);
         self.0.retain(|key, restore| {
             let (Stage::Ready(segment), 1..) = (&restore.stage, free) else { return true };
@@ -225,10 +234,9 @@ impl Restores {
                 fail(*key, entry, "it first replaces a missing or damaged copy of its own records".to_owned(), world);
                 return false;
             }
-            let skipped_from = restore.leader_local_start.filter(|_| restore.skips_copied);
-            let job = entry.state.remote().restore(partition.log(), segment.clone(), skipped_from);
+            let job = entry.state.remote().restore(partition.log(), segment.clone(), restore.leader_local_start);
             outcomes.push(Outcome::Run(JobOf::Restore(*key), job));
-            (restore.stage, free) = (Stage::Reading, free - 1);
+            (restore.stage, free) = (Stage::Reading(segment.end), free - 1);
             true
         });
     }
@@ -251,14 +259,16 @@ impl Restores {
                     offset = state.end.0,
                     "the follower continues behind remote storage"
                 );
-                (entry.restore_failure, entry.distrusts_copies) = (None, false);
+                (entry.restore_failure, entry.failed_restore_end) = (None, None);
                 let state = RemoteState { leader_start: restore.leader_start, ..state };
                 replicas.truncate(key, Truncation::SkipToRemoteEnd(Arc::new(state)), world);
             }
             Ok(_) => {}
             Err(failure) => {
                 entry.state.remote().on_read_failed(&failure);
-                entry.distrusts_copies |= store_cause(&failure.error).is_none();
+                if let (Stage::Reading(end), None) = (restore.stage, store_cause(&failure.error)) {
+                    entry.failed_restore_end = Some(end);
+                }
                 fail(key, entry, failure.error.to_string(), world);
             }
         }

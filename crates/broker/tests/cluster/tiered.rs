@@ -26,7 +26,7 @@ pub(super) fn tiered(replicas: i16, configs: &[(&'static str, &'static str)]) ->
 }
 
 /// The brokers also have this setting.
-fn tiered_with(setting: &str, replicas: i16, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
+pub(super) fn tiered_with(setting: &str, replicas: i16, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
     let settings = format!("{SETTINGS}{setting}\n");
     let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), &settings);
     cluster.run_until_ready();
@@ -691,62 +691,6 @@ fn the_copies_that_a_disabling_has_deleted_explain_no_later_gap() {
 }
 
 #[test]
-fn an_unreadable_partition_does_not_use_up_a_fetch_every_time() {
-    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
-    cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 2, 3, &TIERED);
-    (0..12).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, number % 2), "1"));
-    cluster.run(5_000);
-    cluster.store.remove(&cluster.remote_log(0));
-    let mut request = fetch_request(topic, 0);
-    request.topics[0].partitions[0].partition_max_bytes = i32::MAX;
-    let second = fetch_request::FetchPartition { partition: 1, ..request.topics[0].partitions[0].clone() };
-    request.topics[0].partitions.push(second);
-    assert!((0..12).any(|_| {
-        let bytes = cluster.ask(1, ApiKey::Fetch, 17, &request);
-        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
-        response.responses[0].partitions[1].records.as_ref().is_some_and(|records| !records.is_empty())
-    }));
-}
-
-#[test]
-fn records_that_arrive_after_their_fetch_go_to_the_next_one() {
-    let (mut cluster, topic) = tiered(3, &[]);
-    let (leader, local) = (cluster.leader(topic), cluster.create_topic_on(&[cluster.leader(topic)], "local"));
-    cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
-    let mut both = fetch_request(topic, 0);
-    both.topics.extend(fetch_request(local, 0).topics);
-    let has_remote_records = |cluster: &mut Cluster| {
-        cluster.is_store_hung = true;
-        let bytes = cluster.ask(leader, ApiKey::Fetch, 17, &both);
-        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
-        response.responses[0].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty())
-    };
-    let reads = cluster.tiering(leader).traffic.fetches.requests;
-    assert!((0..3).all(|_| !has_remote_records(&mut cluster)));
-    cluster.release_disks();
-    cluster.run(100);
-    assert_eq!(cluster.tiering(leader).traffic.fetches.requests, reads + 1, "the three fetches share one read");
-    assert!(has_remote_records(&mut cluster));
-}
-
-#[test]
-fn the_fetch_quota_allows_no_burst_after_an_idle_time() {
-    let (mut cluster, topic) = tiered_with("remote.log.manager.fetch.max.bytes.per.second=1000", 3, &[]);
-    let read = |cluster: &mut Cluster| {
-        let bytes = cluster.ask(cluster.leader(topic), ApiKey::Fetch, 17, &fetch_request(topic, 0));
-        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
-        response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.bytes().len() as i64)
-    };
-    let bytes = read(&mut cluster);
-    cluster.run(8_000);
-    let begun_ms = cluster.now.mono_ms;
-    assert!(bytes > 0 && (0..11).all(|_| read(&mut cluster) == bytes));
-    let rate = 10 * bytes * 1_000 / (cluster.now.mono_ms - begun_ms);
-    assert!((1_000..1_300).contains(&rate), "{rate} bytes in each simulated second");
-}
-
-#[test]
 fn a_new_replica_skips_copied_records_only_if_their_objects_exist() {
     for is_lost in [false, true] {
         let (mut cluster, topic) = tiered_with("follower.fetch.last.tiered.offset.enable=true", 1, &[]);
@@ -764,4 +708,23 @@ fn a_new_replica_skips_copied_records_only_if_their_objects_exist() {
         assert_eq!(cluster.consume(topic, 0), numbers(0..26));
         assert_eq!(cluster.local_segments(new)[0], if is_lost { 12 } else { 24 });
     }
+}
+
+#[test]
+fn a_new_replica_waits_rather_than_skip_local_records_whose_copy_is_lost() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..26);
+    cluster.run_until("the segments are copied", |cluster| cluster.remote_segments().contains(&20));
+    cluster.run(1_000);
+    let is_lost = |key: &String| [8, 12].iter().any(|base| key.contains(&format!("/{base:020}-")));
+    cluster.store.keys().into_iter().filter(is_lost).for_each(|key| drop(cluster.store.remove(&key)));
+    let (old, new) = (cluster.leader(topic), cluster.leader(topic) % 3 + 1);
+    cluster.reassign_tiered(1, vec![new]);
+    cluster.run(10_000);
+    assert_eq!((cluster.leader(topic), cluster.local_segments(old)[0]), (old, 12));
+    cluster.set("local.retention.bytes", "1");
+    cluster.run_until("the move ends", |cluster| cluster.partition(topic, 0).replicas == [new]);
+    assert_eq!(cluster.delete_records(new, "t", 12), (ErrorCode::None, 12));
+    assert_eq!(cluster.consume(topic, 0), numbers(12..26));
 }

@@ -1,0 +1,84 @@
+//! Clients' reads from remote storage share the readers and the fetch quota.
+
+use super::tiered::{SETTINGS, TIERED, tiered, tiered_with};
+use super::*;
+
+/// Fetches from a tiered topic, and from a local one that has records.
+fn has_remote_records(cluster: &mut Cluster, (topic, offset): (Uuid, i64), local: Uuid) -> bool {
+    let mut both = fetch_request(topic, offset);
+    both.topics.extend(fetch_request(local, 0).topics);
+    let bytes = cluster.ask(cluster.leader(topic), ApiKey::Fetch, 17, &both);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+    response.responses[0].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty())
+}
+
+#[test]
+fn an_unreadable_partition_does_not_use_up_a_fetch_every_time() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 2, 3, &TIERED);
+    (0..12).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, number % 2), "1"));
+    cluster.run(5_000);
+    cluster.store.remove(&cluster.remote_log(0));
+    let mut request = fetch_request(topic, 0);
+    request.topics[0].partitions[0].partition_max_bytes = i32::MAX;
+    let second = fetch_request::FetchPartition { partition: 1, ..request.topics[0].partitions[0].clone() };
+    request.topics[0].partitions.push(second);
+    assert!((0..12).any(|_| {
+        let bytes = cluster.ask(1, ApiKey::Fetch, 17, &request);
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+        response.responses[0].partitions[1].records.as_ref().is_some_and(|records| !records.is_empty())
+    }));
+}
+
+#[test]
+fn records_that_arrive_after_their_fetch_go_to_the_next_one() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    let (leader, local) = (cluster.leader(topic), cluster.create_topic_on(&[cluster.leader(topic)], "local"));
+    cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
+    cluster.is_store_hung = true;
+    let reads = cluster.tiering(leader).traffic.fetches.requests;
+    assert!((0..3).all(|_| !has_remote_records(&mut cluster, (topic, 0), local)));
+    cluster.release_disks();
+    cluster.run(100);
+    assert_eq!(cluster.tiering(leader).traffic.fetches.requests, reads + 1, "the three fetches share one read");
+    cluster.is_store_hung = true;
+    assert!(has_remote_records(&mut cluster, (topic, 0), local));
+}
+
+#[test]
+fn the_fetch_quota_allows_no_burst_after_an_idle_time() {
+    let (mut cluster, topic) = tiered_with("remote.log.manager.fetch.max.bytes.per.second=1000", 3, &[]);
+    let read = |cluster: &mut Cluster| {
+        let bytes = cluster.ask(cluster.leader(topic), ApiKey::Fetch, 17, &fetch_request(topic, 0));
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+        response.responses[0].partitions[0].records.as_ref().map_or(0, |records| records.bytes().len() as i64)
+    };
+    let bytes = read(&mut cluster);
+    cluster.run(8_000);
+    let begun_ms = cluster.now.mono_ms;
+    assert!(bytes > 0 && (0..11).all(|_| read(&mut cluster) == bytes));
+    let rate = 10 * bytes * 1_000 / (cluster.now.mono_ms - begun_ms);
+    assert!((1_000..1_300).contains(&rate), "{rate} bytes in each simulated second");
+}
+
+#[test]
+fn the_fetch_quota_starves_neither_a_search_nor_a_fetch_that_does_not_wait() {
+    let (mut cluster, topic) = tiered_with("remote.log.manager.fetch.max.bytes.per.second=50", 3, &[]);
+    let local = cluster.create_topic_on(&[cluster.leader(topic)], "local");
+    cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
+    assert!(has_remote_records(&mut cluster, (topic, 0), local) && !has_remote_records(&mut cluster, (topic, 4), local));
+    assert_eq!(cluster.offset(topic, 0), Ok(0));
+    cluster.run(8_000);
+    cluster.is_store_hung = true;
+    assert!(has_remote_records(&mut cluster, (topic, 4), local), "the read has run after its fetch");
+}
+
+#[test]
+fn a_search_among_local_records_waits_for_no_reader() {
+    let (mut cluster, topic) = tiered_with("remote.log.reader.threads=1", 3, &[]);
+    let time = cluster.now.wall_ms;
+    cluster.write_numbers(topic, 14..15);
+    cluster.is_store_hung = true;
+    assert_eq!([0, time].map(|time| cluster.offset(topic, time)), [Err(ErrorCode::RequestTimedOut), Ok(14)]);
+}
