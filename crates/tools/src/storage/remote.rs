@@ -1,6 +1,6 @@
 //! `storage remote check` tries a broker's store with a test object. The checks of a takeover only read the store: see [`survey`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -39,7 +39,7 @@ pub fn check(path: &str, config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8
         Ok(store) => {
             if let (true, Some(format)) = (try_object(&*store, &settings.key_prefix, &mut steps), format) {
                 let mut report = Report::default();
-                Survey::new(store, format).read(None, &mut report);
+                Survey::new(store, format).read(None, &BTreeSet::new(), &mut report);
                 for line in report.lines {
                     let verdict =
                         if line.verdict == Verdict::Refused { "FAILED".into() } else { line.verdict.to_string() };
@@ -137,12 +137,18 @@ fn try_object(store: &dyn ObjectStore, prefix: &str, steps: &mut Steps<'_, '_>) 
     is_read && is_listed && is_deleted
 }
 
-/// Reports whether this node could read a sample of the segments in its store. It changes nothing.
-pub fn survey(settings: RemoteStorage, image: Option<&MetadataImage>, report: &mut Report) {
+/// Reports whether this node could read a sample of the segments in its store. It changes nothing. The logs of the `offloaded` topics
+/// depend on the store.
+pub fn survey(
+    settings: RemoteStorage,
+    image: Option<&MetadataImage>,
+    offloaded: &BTreeSet<String>,
+    report: &mut Report,
+) {
     match stores::format(&settings)
         .and_then(|format| Ok((stores::connect(&settings, &Environment::of_process())?, format)))
     {
-        Ok((store, format)) => Survey::new(store, format).read(image, report),
+        Ok((store, format)) => Survey::new(store, format).read(image, offloaded, report),
         Err(why) => report.refuse("settings", why),
     }
 }
@@ -173,7 +179,7 @@ impl Survey {
     }
 
     /// Without the cluster's `image`, the sample consists of the topics that the listing finds first.
-    fn read(&self, image: Option<&MetadataImage>, report: &mut Report) {
+    fn read(&self, image: Option<&MetadataImage>, offloaded: &BTreeSet<String>, report: &mut Report) {
         let folder = self.prefix.rfind('/').map_or("", |slash| &self.prefix[..=slash]);
         let (listed, at_least) = match self.list(folder) {
             Ok(found) => found,
@@ -202,6 +208,9 @@ impl Survey {
         let topics = tiered_topics(image);
         for (topic, id) in topics.iter().take(TOPICS_MAX) {
             match self.list(&format!("{}{topic}-{id}/", self.prefix)) {
+                Ok((listed, _)) if listed.is_empty() && offloaded.contains(*topic) => {
+                    report.refuse(*topic, "has no segment here, although its logs have offloaded records; check the bucket and the prefix");
+                }
                 Ok((listed, at_least)) => self.read_topic(topic, &listed, at_least, report),
                 Err(error) => return report.refuse(*topic, error.message),
             }

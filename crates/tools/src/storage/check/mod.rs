@@ -162,6 +162,16 @@ pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
     u8::from(worst == Verdict::Refused)
 }
 
+/// The topics whose logs would lack records without remote storage, if they are tiered.
+fn offloaded_topics(dirs: &[PathBuf]) -> BTreeSet<String> {
+    let logs =
+        dirs.iter().flat_map(|dir| logs_in(&RealDisk::default(), dir).into_iter().flatten().map(move |log| (dir, log)));
+    let offloaded = logs
+        .filter(|(dir, log)| replica::has_remote_head(&dir.join(log)))
+        .filter_map(|(_, log)| parse_partition_dir(&log));
+    offloaded.filter(|(_, _, kind)| *kind == DirKind::Replica).map(|(topic, ..)| topic).collect()
+}
+
 /// Prints the table of each directory and of the remote store, and returns the worst verdict.
 pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     let mut worst = Verdict::Ok;
@@ -187,7 +197,7 @@ pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     {
         let (mut report, location) = (Report::default(), remote::location(&store));
         let cluster = cluster.as_ref().map(|(_, cluster)| cluster).filter(|cluster| cluster.has_log);
-        remote::survey(store, cluster.map(|cluster| &cluster.image), &mut report);
+        remote::survey(store, cluster.map(|cluster| &cluster.image), &offloaded_topics(dirs), &mut report);
         worst = worst.max(report.worst());
         print(&location, &report, terminal);
     }

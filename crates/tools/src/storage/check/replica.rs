@@ -15,6 +15,7 @@ const OFFSET_ENTRY: usize = 8;
 const TIME_ENTRY: usize = 12;
 const ABORTED_ENTRY: u64 = 34;
 const DAMAGE_MARKER: &str = "zwirn-damage";
+const EPOCHS: &str = "leader-epoch-checkpoint";
 
 pub struct Replica {
     pub topic_id: Option<Uuid>,
@@ -172,11 +173,18 @@ fn leftovers(names: &[(String, u64)], report: &mut Report) {
     }
 }
 
+/// Whether a tiered log's leader epochs begin before its first segment.
+pub fn has_remote_head(dir: &Path) -> bool {
+    let (disk, start) = (RealDisk::default(), |line: &String| line.split_once(' ')?.1.parse::<i64>().ok());
+    let start = checkpoint::read_lines(&disk, &dir.join(EPOCHS)).ok().and_then(|lines| start(lines.first()?));
+    let local_start = disk.read_dir(dir).into_iter().flatten().filter_map(|file| base_of(&file.name, ".log")).min();
+    start.is_some() && start < local_start
+}
+
 fn epochs(dir: &Path, report: &mut Report) {
-    const NAME: &str = "leader-epoch-checkpoint";
-    let lines = match checkpoint::read_lines(&RealDisk::default(), &dir.join(NAME)) {
+    let lines = match checkpoint::read_lines(&RealDisk::default(), &dir.join(EPOCHS)) {
         Ok(lines) => lines,
-        Err(error) => return report.repair(NAME, format!("{error}; the start rebuilds it from the batches")),
+        Err(error) => return report.repair(EPOCHS, format!("{error}; the start rebuilds it from the batches")),
     };
     let parse = |line: &String| {
         let (epoch, start) = line.split_once(' ')?;
@@ -186,6 +194,6 @@ fn epochs(dir: &Path, report: &mut Report) {
     let grows =
         |entries: &Vec<(i32, i64)>| entries.windows(2).all(|pair| matches!(pair, [a, b] if a.0 < b.0 && a.1 <= b.1));
     if !entries.as_ref().is_some_and(grows) {
-        report.repair(NAME, "its entries are not in ascending order; the start rebuilds it from the batches");
+        report.repair(EPOCHS, "its entries are not in ascending order; the start rebuilds it from the batches");
     }
 }
