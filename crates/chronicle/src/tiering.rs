@@ -210,7 +210,7 @@ impl Problem {
             ),
             Cause::Follower => format!(
                 "broker {node} has been unable to catch up on {names} for {time}, because it cannot continue behind a \
-                 remote segment: {error}."
+                 remote segment: {error}. If objects are lost, restore them, or see docs/tiered-storage.md."
             ),
             Cause::Undeleted => {
                 format!("broker {node} has been unable to delete remote segments of {names} for {time}: {error}.")

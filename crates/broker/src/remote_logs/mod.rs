@@ -8,6 +8,7 @@ mod counters;
 mod fetch_quota;
 mod late_records;
 mod metadata_topic;
+mod read_queue;
 mod reads;
 mod repairs;
 mod restores;

@@ -1,5 +1,4 @@
-//! Clients' reads from remote storage. Clients take turns for the readers, and every read is answered by its deadline, even if its
-//! worker still waits for the store.
+//! Clients' reads from remote storage. Every read is answered by its deadline, even if its worker still waits for the store.
 
 use std::collections::BTreeMap;
 
@@ -11,46 +10,11 @@ use tiering::{Job, JobResult, ReadError, RemoteRecords};
 
 use super::fetch_quota::FetchQuota;
 use super::late_records::{LateRecords, answers};
+use super::read_queue::{Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
-use crate::client_queues::ClientQueues;
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;
-
-/// Clients give up on a fetch after 30 s.
-const RECORDS_WAIT_MS: i64 = 10_000;
-
-struct Read {
-    request: RemoteRead,
-    began_ms: i64,
-    deadline_ms: i64,
-}
-
-impl Read {
-    fn is_search(&self) -> bool {
-        matches!(self.request.query, RemoteQuery::Search { .. })
-    }
-
-    /// The query of a read that may take the result of another one.
-    fn shared_query(&self) -> Option<RecordQuery> {
-        if let RemoteQuery::Records { query, is_check: false } = self.request.query { Some(query) } else { None }
-    }
-
-    /// Records are read even if their fetch is over, because the next one may not wait for them either.
-    fn is_wanted(&self, replicas: &Replicas) -> bool {
-        self.shared_query().is_some() || replicas.awaits_remote_read(&self.request)
-    }
-
-    fn answer(self, result: Result<ReadAnswer, ErrorCode>, replicas: &mut Replicas, world: &World<'_>) {
-        replicas.on_remote_read(self.request, result, world);
-    }
-
-    /// A fetch gets no records, and asks again.
-    fn time_out(self, replicas: &mut Replicas, world: &World<'_>) {
-        let result = if self.is_search() { Err(ErrorCode::RequestTimedOut) } else { Ok(ReadAnswer::Nothing) };
-        self.answer(result, replicas, world);
-    }
-}
 
 struct RunningJob {
     key: PartitionKey,
@@ -64,9 +28,7 @@ struct RunningJob {
 pub(super) struct Reads {
     /// The next poll admits these.
     arrived: Vec<Read>,
-    waiting: ClientQueues<Read>,
-    /// The number of waiting reads of records.
-    waiting_fetches: usize,
+    waiting: ReadQueue,
     /// These wait for their partitions' catalogs.
     unloaded: Vec<Read>,
     running: BTreeMap<u64, RunningJob>,
@@ -84,8 +46,7 @@ impl Reads {
     pub fn new(config: &NodeConfig) -> Reads {
         Reads {
             arrived: Vec::new(),
-            waiting: ClientQueues::default(),
-            waiting_fetches: 0,
+            waiting: ReadQueue::default(),
             unloaded: Vec::new(),
             running: BTreeMap::new(),
             late: LateRecords::default(),
@@ -98,7 +59,7 @@ impl Reads {
     }
 
     pub fn waiting_fetches(&self) -> usize {
-        self.waiting_fetches
+        self.waiting.fetches()
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -107,15 +68,13 @@ impl Reads {
 
     /// [`Reads::poll`] has to follow.
     pub fn add(&mut self, request: RemoteRead, now_ms: i64) {
-        let wait_ms =
-            if let RemoteQuery::Search { timeout_ms, .. } = request.query { timeout_ms } else { RECORDS_WAIT_MS };
-        let read = Read { request, began_ms: now_ms, deadline_ms: now_ms.saturating_add(wait_ms) };
+        let read = Read::new(request, now_ms);
         self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
         self.arrived.push(read);
     }
 
     /// Queues a read for a reader, unless it needs none.
-    fn admit(&mut self, read: Read, partitions: &mut Partitions, replicas: &mut Replicas, world: &World<'_>) {
+    fn admit(&mut self, mut read: Read, partitions: &mut Partitions, replicas: &mut Replicas, world: &World<'_>) {
         let key = read.request.key;
         if let RemoteQuery::Search { timestamp, local, .. } = read.request.query
             && let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key))
@@ -127,43 +86,34 @@ impl Reads {
             }
         }
         let Some(read) = self.reuse(read, replicas, world) else { return };
-        let is_full = self.waiting_fetches >= world.config.remote_log_reader_max_pending_tasks as usize;
-        // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR while its readers' queue is full. Here the fetch gets no records, and a client
-        // that has no waiting read is always admitted.
-        if is_full && !read.is_search() && self.waiting.iter().any(|(client, _)| client == read.request.client) {
-            return read.time_out(replicas, world);
+        if let Some(mut unqueued) =
+            self.waiting.add(read, world.config.remote_log_reader_max_pending_tasks as usize, replicas)
+        {
+            unqueued.time_out(replicas, world);
         }
-        self.waiting_fetches += usize::from(!read.is_search());
-        self.waiting.update(read.request.client, |queue| queue.push_back(read));
     }
 
-    /// Gives a read the records, the running job or the place in the queue of an earlier fetch that is over. Returns the read otherwise.
+    /// Gives a read the records, the failure or the running job of an earlier fetch that is over. Returns the read otherwise.
     fn reuse(&mut self, read: Read, replicas: &mut Replicas, world: &World<'_>) -> Option<Read> {
         let (key, Some(query)) = (read.request.key, read.shared_query()) else { return Some(read) };
-        if replicas.awaits_remote_read(&read.request)
-            && let Some(records) = self.late.take(key, &query)
-        {
+        if let Some(records) = read.is_awaited(replicas).then(|| self.late.take(key, &query)).flatten() {
             deliver(read, &query, records, replicas, world);
             return None;
         }
-        let is_over = |earlier: &Read| !replicas.awaits_remote_read(&earlier.request);
+        if let Some(failed) = self.failed.iter_mut().find(|failed| read.repeats(failed, replicas)) {
+            let mut earlier = std::mem::replace(failed, read);
+            failed.deadline_ms = earlier.deadline_ms;
+            earlier.time_out(replicas, world);
+            return None;
+        }
         let is_match = |job: &&mut RunningJob| {
             job.key == key
                 && job.query.is_some_and(|earlier| answers(&earlier, &query))
-                && job.read.as_ref().is_none_or(is_over)
+                && job.read.as_ref().is_none_or(|earlier| !earlier.is_awaited(replicas))
         };
-        let replaced = match self.running.values_mut().find(is_match) {
-            Some(job) => Ok(job.read.replace(read)?),
-            None => self.waiting.update(read.request.client, |queue| {
-                let is_same =
-                    |of: &Read| of.request.key == key && of.shared_query().is_some_and(|of| of.offset == query.offset);
-                match queue.iter_mut().find(|earlier| is_same(earlier) && is_over(earlier)) {
-                    Some(earlier) => Ok(std::mem::replace(earlier, read)),
-                    None => Err(read),
-                }
-            }),
-        };
-        replaced.map(|earlier| earlier.time_out(replicas, world)).err()
+        let Some(job) = self.running.values_mut().find(is_match) else { return Some(read) };
+        job.read.replace(read)?.time_out(replicas, world);
+        None
     }
 
     pub fn on_loaded(&mut self, key: PartitionKey) {
@@ -174,23 +124,15 @@ impl Reads {
         self.running.len() < config.remote_log_reader_threads as usize
     }
 
-    /// Returns the next read and ends its client's turn. A client leaves a fifth of the readers to the others, because one read can take
-    /// seconds. Only reads of records wait for the quota.
+    /// A client leaves a fifth of the readers to the others, because one read can take seconds.
     fn take_next(&mut self, world: &World<'_>) -> Option<Read> {
         let jobs_max = (world.config.remote_log_reader_threads as usize * 4 / 5).max(1);
-        if self.waiting_fetches > 0 && self.throttled_until_ms.is_none() {
+        if self.waiting.fetches() > 0 && self.throttled_until_ms.is_none() {
             let wait_ms = self.quota.wait_ms(world.config, world.now.mono_ms);
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
-        let may_begin = |read: &Read| read.is_search() || self.throttled_until_ms.is_none();
-        let mut queues = self.waiting.iter().filter(|(client, _)| has_room(*client));
-        let (client, at) = queues.find_map(|(client, queue)| Some((client, queue.iter().position(may_begin)?)))?;
-        drop(queues);
-        let read = self.waiting.update(client, |queue| queue.remove(at))?;
-        self.waiting.end_turn(client);
-        self.waiting_fetches -= usize::from(!read.is_search());
-        Some(read)
+        self.waiting.take_next(has_room, self.throttled_until_ms.is_some())
     }
 
     /// Begins the reads that have a reader, and answers those whose time is up.
@@ -219,14 +161,16 @@ impl Reads {
 
     fn begin(
         &mut self,
-        read: Read,
+        mut read: Read,
         partitions: &mut Partitions,
         replicas: &mut Replicas,
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
         let key = read.request.key;
-        let is_wanted = read.is_wanted(replicas) && replicas.has_room_for_remote_read(&read.request);
+        // Records are read even if their fetch is over, because the next one may not wait for them either.
+        let is_wanted = (read.shared_query().is_some() || read.is_awaited(replicas))
+            && replicas.has_room_for_remote_read(&read.request);
         let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key)).filter(|_| is_wanted) else {
             let result = if is_wanted { Err(ErrorCode::KafkaStorageError) } else { Ok(ReadAnswer::Nothing) };
             return read.answer(result, replicas, world);
@@ -253,13 +197,9 @@ impl Reads {
 
     fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, outcomes: &mut Vec<Outcome>) {
         self.next_job += 1;
-        let request = read.as_ref().map(|read| &read.request);
-        let query = match request.map(|request| request.query) {
-            Some(RemoteQuery::Records { query, .. }) => Some(query),
-            _ => None,
-        };
+        let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
-        let client = request.map(|request| request.client);
+        let client = read.as_ref().map(|read| read.request.client);
         self.running.insert(self.next_job, RunningJob { key, client, query, read });
         outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
     }
@@ -307,7 +247,9 @@ impl Reads {
                 return self.on_failure(key, read, &failure, partitions, world);
             }
             JobResult::Offset(Ok(found)) => {
-                return read.into_iter().for_each(|read| read.answer(Ok(ReadAnswer::Offset(found)), replicas, world));
+                return read
+                    .into_iter()
+                    .for_each(|mut read| read.answer(Ok(ReadAnswer::Offset(found)), replicas, world));
             }
             JobResult::Records(Ok(records)) => records,
             _ => return,
@@ -316,14 +258,14 @@ impl Reads {
         let mut entry = partitions.get_mut(&key);
         entry.iter_mut().for_each(|entry| entry.read_failure = None);
         let read = match read {
-            Some(read) if replicas.awaits_remote_read(&read.request) => read,
+            Some(read) if read.is_awaited(replicas) => read,
             over => {
                 let bytes_max = MemoryBudget::of(world.config).late_remote_records();
                 self.late.keep((key, query), records, bytes_max, world.now.mono_ms);
-                return over.into_iter().for_each(|read| read.time_out(replicas, world));
+                return over.into_iter().for_each(|mut read| read.time_out(replicas, world));
             }
         };
-        if self.waiting_fetches == 0
+        if self.waiting.fetches() == 0
             && self.running.len() * 2 < world.config.remote_log_reader_threads as usize
             && let Some((entry, partition)) = entry.zip(replicas.get_mut(key))
             && let Some(last) = records.headers.last()
@@ -338,34 +280,21 @@ impl Reads {
     fn expire(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         let is_due = |read: &mut Read| read.deadline_ms <= world.now.mono_ms;
         let mut late: Vec<Read> = self.running.values_mut().filter_map(|job| job.read.take_if(is_due)).collect();
-        let is_over = |read: &mut Read| is_due(read) || !read.is_wanted(replicas);
-        late.extend(self.unloaded.extract_if(.., is_over));
-        let clients: Vec<_> = self.waiting.iter().map(|(client, _)| client).collect();
-        for client in clients {
-            self.waiting.update(client, |queue| {
-                let mut reads = Vec::from(std::mem::take(queue));
-                late.extend(
-                    reads
-                        .extract_if(.., is_over)
-                        .inspect(|read| self.waiting_fetches -= usize::from(!read.is_search())),
-                );
-                *queue = reads.into();
-            });
-        }
-        late.into_iter().for_each(|read| read.time_out(replicas, world));
-        for read in self.failed.extract_if(.., is_due).collect::<Vec<_>>() {
+        late.extend(self.unloaded.extract_if(.., |read| is_due(read) || !read.is_awaited(replicas)));
+        late.iter_mut().for_each(|read| read.time_out(replicas, world));
+        self.waiting.expire(replicas, world);
+        for mut read in self.failed.extract_if(.., is_due) {
             read.answer(Err(ErrorCode::KafkaStorageError), replicas, world);
         }
-        let waiting = self.waiting.iter().flat_map(|(_, queue)| queue);
         let running = self.running.values().filter_map(|job| job.read.as_ref());
-        let all = waiting.chain(&self.unloaded).chain(running).chain(&self.failed);
+        let all = self.waiting.iter().chain(&self.unloaded).chain(running).chain(&self.failed);
         // Many reads with close deadlines end in one scan.
         let earliest_ms = all.map(|read| read.deadline_ms).min();
         self.expiry_ms = earliest_ms.map_or(i64::MAX, |at_ms| at_ms.max(world.now.mono_ms + 20));
     }
 }
 
-fn deliver(read: Read, query: &RecordQuery, records: RemoteRecords, replicas: &mut Replicas, world: &World<'_>) {
+fn deliver(mut read: Read, query: &RecordQuery, records: RemoteRecords, replicas: &mut Replicas, world: &World<'_>) {
     let answer = match replicas.get_mut(read.request.key).map(|partition| partition.log()) {
         Some(log) if records.belong_to(log) => {
             ReadAnswer::Records(log.remote_records(query.offset, records.bytes, records.headers, records.aborted))

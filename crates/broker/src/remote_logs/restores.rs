@@ -128,10 +128,7 @@ impl Restore {
                     self.leader_local_start = start;
                     let mut points = entry.state.remote().restore_points(start);
                     // A later segment needs the same copies as the one that has failed, so the earlier ones get another try first.
-                    let is_earlier = |point: &Arc<RemoteSegment>| Some(point.end) < entry.failed_restore_end;
-                    if points.iter().any(is_earlier) {
-                        points.retain(is_earlier);
-                    }
+                    points.sort_by_key(|point| Some(point.end) < entry.failed_restore_end);
                     points
                 }
                 Ok(start) => {

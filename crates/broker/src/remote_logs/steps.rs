@@ -330,8 +330,9 @@ impl Steps {
             let (topic_id, partition, segments) = (key.topic_id, key.partition, catalog.len());
             tracing::warn!(topic, %topic_id, partition, segments, "remote segments are kept, because the cluster lacks their topic but no broker has recorded its deletion; if you have deleted the topic, remove its folder TOPIC-TOPIC_ID from the store");
         }
-        // A sweep that the deletion has overtaken has seen only a part of the records.
-        if entry.is_orphan && entry.has_deleted {
+        // A sweep that the deletion has overtaken has seen only a part of the records, and a sweep passes over a replica that still has a job.
+        let was_replica = !entry.is_orphan && self.deleted_topics.contains(&key.topic_id);
+        if (entry.is_orphan && entry.has_deleted) || (was_replica && !catalog.is_empty()) {
             self.sweep_later(key, world);
         }
         parts.partitions.remove(&key);

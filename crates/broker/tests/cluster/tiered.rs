@@ -728,3 +728,23 @@ fn a_new_replica_waits_rather_than_skip_local_records_whose_copy_is_lost() {
     assert_eq!(cluster.delete_records(new, "t", 12), (ErrorCode::None, 12));
     assert_eq!(cluster.consume(topic, 0), numbers(12..26));
 }
+
+#[test]
+fn a_follower_whose_job_hangs_deletes_the_objects_if_the_leader_dies() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    let image = cluster.members[&1].node.as_ref().expect("alive").image();
+    let metadata = image.topic(tiering::METADATA_TOPIC).expect("it exists").id;
+    let sweeper = cluster.partition(metadata, tiering::metadata_partition(PartitionKey::new(topic, 0), 3)).leader;
+    cluster.make_leader(topic, sweeper % 3 + 1);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..18);
+    cluster.run(2_000);
+    cluster.is_store_hung = true;
+    cluster.set("local.retention.bytes", "1");
+    cluster.run(1_000);
+    cluster.delete_topic(1, "t");
+    cluster.run(2_000);
+    cluster.kill(sweeper % 3 + 1);
+    cluster.release_disks();
+    cluster.run_until("the store is empty", |cluster| cluster.store.keys().is_empty());
+}

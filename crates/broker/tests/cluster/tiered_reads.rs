@@ -67,7 +67,9 @@ fn the_fetch_quota_starves_neither_a_search_nor_a_fetch_that_does_not_wait() {
     let (mut cluster, topic) = tiered_with("remote.log.manager.fetch.max.bytes.per.second=50", 3, &[]);
     let local = cluster.create_topic_on(&[cluster.leader(topic)], "local");
     cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
-    assert!(has_remote_records(&mut cluster, (topic, 0), local) && !has_remote_records(&mut cluster, (topic, 4), local));
+    assert!(
+        has_remote_records(&mut cluster, (topic, 0), local) && !has_remote_records(&mut cluster, (topic, 4), local)
+    );
     assert_eq!(cluster.offset(topic, 0), Ok(0));
     cluster.run(8_000);
     cluster.is_store_hung = true;
@@ -81,4 +83,54 @@ fn a_search_among_local_records_waits_for_no_reader() {
     cluster.write_numbers(topic, 14..15);
     cluster.is_store_hung = true;
     assert_eq!([0, time].map(|time| cluster.offset(topic, time)), [Err(ErrorCode::RequestTimedOut), Ok(14)]);
+}
+
+/// One fetch has six partitions and is sent again at once. Its reads fill the queue, and take more than a fetch's 10 s.
+#[test]
+fn a_fetch_of_one_partition_gets_its_turn_beside_a_wide_one() {
+    let settings = "remote.log.manager.fetch.max.bytes.per.second=60\nremote.log.reader.max.pending.tasks=4";
+    let (mut cluster, topic) = tiered_with(settings, 3, &[]);
+    let leader = cluster.leader(topic);
+    let mut wide = fetch_request(topic, 0);
+    wide.topics.clear();
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        let other = cluster.create_topic_on(&[leader], name);
+        for (key, value) in TIERED {
+            cluster.alter_config(leader, (TOPIC, name), key, Some(value));
+        }
+        cluster.write_numbers(other, 0..6);
+        wide.topics.extend(fetch_request(other, 0).topics);
+    }
+    cluster.run(3_000);
+    let (busy, requests) = (cluster.connect(leader, 0), [wide, fetch_request(topic, 0)]);
+    let conns = [busy, cluster.connect(leader, 0)];
+    let send = |cluster: &mut Cluster, at: usize| {
+        let frame = encode_request(ApiKey::Fetch, 17, 0, None, &requests[at]).expect("encodes");
+        cluster.send_frame(leader, conns[at], frame[4..].to_vec());
+    };
+    (0..2).for_each(|at| send(&mut cluster, at));
+    for _ in 0..600 {
+        cluster.run(100);
+        for (at, conn) in conns.iter().enumerate() {
+            let Some(bytes) = cluster.answers.get_mut(conn).and_then(|answers| answers.pop_front()) else { continue };
+            let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+            if at == 1 && response.responses[0].partitions[0].records.as_ref().is_some_and(|of| !of.is_empty()) {
+                return;
+            }
+            send(&mut cluster, at);
+        }
+    }
+    panic!("the small fetch has got no records");
+}
+
+#[test]
+fn a_failed_read_is_not_repeated_for_each_fetch() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    let (leader, local) = (cluster.leader(topic), cluster.create_topic_on(&[cluster.leader(topic)], "local"));
+    cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
+    cluster.store.remove(&cluster.remote_log(0));
+    let begun_ms = cluster.now.mono_ms;
+    assert!((0..40).all(|_| !has_remote_records(&mut cluster, (topic, 0), local)));
+    let pauses = (cluster.now.mono_ms - begun_ms) as u64 / 500;
+    assert!(cluster.tiering(leader).traffic.fetches.errors <= pauses + 1 && pauses < 10, "{pauses}");
 }

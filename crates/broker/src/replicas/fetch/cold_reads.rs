@@ -76,8 +76,9 @@ pub(crate) struct ReadPart {
 }
 
 /// A part of an operation that tiered storage reads.
+#[derive(Clone, Copy)]
 pub(crate) struct RemoteRead {
-    operation: u64,
+    pub operation: u64,
     pub key: PartitionKey,
     pub query: RemoteQuery,
     pub client: ClientKey,
@@ -221,7 +222,9 @@ impl ColdReads {
         for (key, query) in remote {
             let ReadQuery::Remote(query) = query else { continue };
             self.operations.entry(operation).and_modify(|of| of.parts_left += 1);
-            self.remote_pending_ms.get_or_insert(now.mono_ms);
+            if matches!(query, RemoteQuery::Records { .. }) {
+                self.remote_pending_ms.get_or_insert(now.mono_ms);
+            }
             outcomes.push(Outcome::RemoteRead(RemoteRead { operation, key, query, client }));
         }
         (operation, parts)
@@ -270,12 +273,9 @@ impl ColdReads {
     }
 
     pub fn add_remote_result(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>) -> Option<Completion> {
-        if matches!(result, Ok(ReadAnswer::Records(_) | ReadAnswer::Offset(_))) {
+        if let Ok(ReadAnswer::Records(records)) = &result {
             self.remote_pending_ms = None;
-        }
-        if let (Ok(ReadAnswer::Records(records)), Some(operation)) = (&result, self.operations.get_mut(&read.operation))
-        {
-            operation.remote_bytes += u64::from(records.plan.len);
+            self.operations.entry(read.operation).and_modify(|of| of.remote_bytes += u64::from(records.plan.len));
         }
         self.end_part_of(read.operation, [(read.key, result)].into())
     }
