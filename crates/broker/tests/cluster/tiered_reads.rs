@@ -91,8 +91,7 @@ fn a_fetch_of_one_partition_gets_its_turn_beside_a_wide_one() {
     let settings = "remote.log.manager.fetch.max.bytes.per.second=60\nremote.log.reader.max.pending.tasks=4";
     let (mut cluster, topic) = tiered_with(settings, 3, &[]);
     let leader = cluster.leader(topic);
-    let mut wide = fetch_request(topic, 0);
-    wide.topics.clear();
+    let mut wide = FetchRequest { max_bytes: 16 << 20, topics: Vec::new(), ..fetch_request(topic, 0) };
     for name in ["a", "b", "c", "d", "e", "f"] {
         let other = cluster.create_topic_on(&[leader], name);
         for (key, value) in TIERED {
@@ -102,8 +101,7 @@ fn a_fetch_of_one_partition_gets_its_turn_beside_a_wide_one() {
         wide.topics.extend(fetch_request(other, 0).topics);
     }
     cluster.run(3_000);
-    let (busy, requests) = (cluster.connect(leader, 0), [wide, fetch_request(topic, 0)]);
-    let conns = [busy, cluster.connect(leader, 0)];
+    let (conns, requests) = ([(); 2].map(|()| cluster.connect(leader, 0)), [wide, fetch_request(topic, 0)]);
     let send = |cluster: &mut Cluster, at: usize| {
         let frame = encode_request(ApiKey::Fetch, 17, 0, None, &requests[at]).expect("encodes");
         cluster.send_frame(leader, conns[at], frame[4..].to_vec());
