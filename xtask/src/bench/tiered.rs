@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use acceptance::cluster::{Cluster, files_under};
@@ -17,8 +17,8 @@ use super::figures::{Figure, print_table};
 use super::median_of;
 use super::warm_up::{Limits, WarmUp};
 
-const USAGE: &str =
-    "usage: cargo xtask bench tiered [--megabytes N] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]";
+const USAGE: &str = "usage: cargo xtask bench tiered [--megabytes N] [--seconds N] [--rounds N] [--warm-up SECONDS] \
+    [--only kafka|zwirn]";
 const PRODUCED: &str = "produced";
 /// Each partition has one consumer.
 const PARTITIONS: i32 = 8;
@@ -54,13 +54,32 @@ struct Phase {
     producer: Vec<Duration>,
     /// The delays of a thread that only sleeps. The machine causes these, whatever the broker does.
     timer: Vec<Duration>,
-    /// The consumers have read this much.
+    /// The consumers have read this much meanwhile.
     bytes: u64,
 }
 
+/// The state that the consumers share.
+#[derive(Default)]
+struct CatchUp {
+    stop: AtomicBool,
+    /// The size of the complete batches so far.
+    bytes: AtomicU64,
+}
+
+impl CatchUp {
+    fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+}
+
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let (mut megabytes, mut seconds, mut warm_up) = (4_000, 10, Limits::FULL.min_seconds);
-    let mut flags = [("--megabytes", &mut megabytes), ("--seconds", &mut seconds), ("--warm-up", &mut warm_up)];
+    let (mut megabytes, mut seconds, mut rounds, mut warm_up) = (4_000, 5, 7, Limits::FULL.min_seconds);
+    let mut flags = [
+        ("--megabytes", &mut megabytes),
+        ("--seconds", &mut seconds),
+        ("--rounds", &mut rounds),
+        ("--warm-up", &mut warm_up),
+    ];
     let sides = super::parse_numbers(args, USAGE, &mut flags)?;
     let env = super::environment(root)?;
     let mut legs = Vec::new();
@@ -77,7 +96,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             }
             Side::Zwirn => _ = bench.warm(megabytes / 8, 1)?,
         }
-        let mut figures = bench.measure(megabytes, Duration::from_secs(seconds))?;
+        let mut figures = bench.measure(megabytes, Duration::from_secs(seconds), rounds)?;
         figures.push(less("resident memory after the start", "MB", idle_mb as f64));
         figures.push(less("resident memory at its peak before any topic is tiered", "MB", untiered_mb));
         figures.push(less("resident memory at its peak", "MB", bench.peak_resident_mb()?));
@@ -137,15 +156,24 @@ impl<'a> Bench<'a> {
         Ok(cpu / (bytes as f64 / 1e9))
     }
 
-    fn measure(&mut self, megabytes: u64, time: Duration) -> Result<Vec<Figure>, String> {
+    fn measure(&mut self, megabytes: u64, time: Duration, rounds: u64) -> Result<Vec<Figure>, String> {
         self.fill(megabytes)?;
         let mut figures = self.copy()?;
         self.evict_store()?;
         figures.push(less("first byte of a cold read, median", "ms", self.cold_reads()?));
-        let quiet = self.measure_latency(time)?;
-        self.evict_store()?;
+        // The machine's noise changes within a minute, so the two phases take turns.
+        let (mut quiet, mut paced) = (Vec::new(), Vec::new());
         self.tool("configs", &format!("--alter --broker-defaults --add-config {QUOTA_KEY}={}", QUOTA_MB * 1_000_000))?;
-        let paced = self.produce_during_catch_up(LEAD_IN, time)?;
+        for round in 1..=rounds {
+            self.evict_store()?;
+            let phases = (self.measure_latency(time)?, self.produce_during_catch_up(LEAD_IN, time)?);
+            let (before, during) = (p99_us(&phases.0.producer), p99_us(&phases.1.producer));
+            println!(
+                "round {round}: a producer's p99 is {before:.0} µs when quiet, and {during:.0} µs under the quota"
+            );
+            quiet.push(phases.0);
+            paced.push(phases.1);
+        }
         self.tool("configs", &format!("--alter --broker-defaults --delete-config {QUOTA_KEY}"))?;
         self.evict_store()?;
         let (started, before) = (Instant::now(), self.cpu()?);
@@ -153,13 +181,13 @@ impl<'a> Bench<'a> {
         figures.push(rate("catching up from a cold store", bytes, started.elapsed()));
         figures.push(less("CPU for catching up", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)));
         self.evict_store()?;
-        let busy = self.produce_during_catch_up(Duration::ZERO, time)?;
-        for (name, phase, lead_in) in
-            [("quiet", quiet, None), ("quota", paced, Some(LEAD_IN)), ("no quota", busy, Some(Duration::ZERO))]
-        {
-            figures.push(less(&format!("{name}: p99 of a producer"), "µs", p99_us(phase.producer)));
-            figures.push(less(&format!("{name}: p99 of a bare timer"), "µs", p99_us(phase.timer)));
-            figures.extend(lead_in.map(|lead_in| rate(&format!("{name}: catching up"), phase.bytes, lead_in + time)));
+        let busy = vec![self.produce_during_catch_up(Duration::ZERO, time)?];
+        for (name, phases) in [("quiet", quiet), ("quota", paced), ("no quota", busy)] {
+            let median = |of: fn(&Phase) -> f64| median_of(phases.iter().map(of).collect()).unwrap_or_default();
+            figures.push(less(&format!("{name}: p99 of a producer"), "µs", median(|of| p99_us(&of.producer))));
+            figures.push(less(&format!("{name}: p99 of a bare timer"), "µs", median(|of| p99_us(&of.timer))));
+            let bytes = median(|of| of.bytes as f64) as u64;
+            figures.extend((bytes > 0).then(|| rate(&format!("{name}: catching up"), bytes, time)));
         }
         Ok(figures)
     }
@@ -250,33 +278,31 @@ impl<'a> Bench<'a> {
 
     /// The consumers start again at the end.
     fn produce_during_catch_up(&self, lead_in: Duration, time: Duration) -> Result<Phase, String> {
-        let (stop, port, topic) = (&AtomicBool::new(false), self.port, &self.topic());
+        let (progress, port, topic) = (&CatchUp::default(), self.port, &self.topic());
         std::thread::scope(|scope| {
             let repeat = move |partition| {
                 yield_to_all()?;
-                let mut bytes = 0;
-                while !stop.load(Ordering::Relaxed) {
-                    bytes += read_remote(port, topic, partition, stop)?;
+                while !progress.stop.load(Ordering::Relaxed) {
+                    read_remote(port, topic, partition, progress)?;
                 }
-                Ok(bytes)
+                Ok(())
             };
             let consumers: Vec<_> = (0..PARTITIONS).map(|partition| scope.spawn(move || repeat(partition))).collect();
             std::thread::sleep(lead_in);
-            let phase = self.measure_latency(time);
-            stop.store(true, Ordering::Relaxed);
-            Ok(Phase { bytes: total(consumers)?, ..phase? })
+            let (before, phase) = (progress.bytes(), self.measure_latency(time));
+            let bytes = progress.bytes() - before;
+            progress.stop.store(true, Ordering::Relaxed);
+            join(consumers)?;
+            Ok(Phase { bytes, ..phase? })
         })
     }
 
     /// Reads all remote records once, and returns their size.
     fn catch_up(&self) -> Result<u64, String> {
-        let (stop, port, topic) = (&AtomicBool::new(false), self.port, &self.topic());
+        let (progress, port, topic) = (&CatchUp::default(), self.port, &self.topic());
         std::thread::scope(|scope| {
-            total(
-                (0..PARTITIONS)
-                    .map(|partition| scope.spawn(move || read_remote(port, topic, partition, stop)))
-                    .collect(),
-            )
+            let read = |partition| scope.spawn(move || read_remote(port, topic, partition, progress));
+            join((0..PARTITIONS).map(read).collect()).map(|()| progress.bytes())
         })
     }
 
@@ -314,25 +340,26 @@ fn yield_to_all() -> Result<(), String> {
     process::run(command)
 }
 
-fn total(consumers: Vec<std::thread::ScopedJoinHandle<'_, Result<u64, String>>>) -> Result<u64, String> {
-    consumers.into_iter().map(|consumer| consumer.join().expect("a consumer does not panic")).sum()
+fn join(consumers: Vec<std::thread::ScopedJoinHandle<'_, Result<(), String>>>) -> Result<(), String> {
+    consumers.into_iter().try_for_each(|consumer| consumer.join().expect("a consumer does not panic"))
 }
 
-/// Reads a partition from offset 0 to its local start, and returns the size of the complete batches.
-fn read_remote(port: u16, topic: &str, partition: i32, stop: &AtomicBool) -> Result<u64, String> {
+/// Reads a partition from offset 0 to its local start.
+fn read_remote(port: u16, topic: &str, partition: i32, progress: &CatchUp) -> Result<(), String> {
     let end = wire::list_offset(port, topic, partition, wire::EARLIEST_LOCAL)?;
-    let (mut stream, mut offset, mut bytes, started) = (client::connect(port)?, 0, 0, Instant::now());
-    while offset < end && !stop.load(Ordering::Relaxed) {
+    let (mut stream, mut offset, started) = (client::connect(port)?, 0, Instant::now());
+    while offset < end && !progress.stop.load(Ordering::Relaxed) {
         expect(started.elapsed() < LIMIT, || format!("{topic}-{partition} was read only up to {offset} of {end}"))?;
         wire::send(&mut stream, 1, 4, &wire::fetch_request(topic, partition, offset, 500, FETCH_BYTES))?;
         let records = wire::fetched(&wire::receive(&mut stream)?)?;
         let mut rest = &records[..];
         while let Some((base_offset, size)) = first_batch(rest) {
             expect(base_offset == offset, || format!("{topic}-{partition} returned {base_offset} for {offset}"))?;
-            (offset, bytes, rest) = (offset + BATCH_RECORDS as i64, bytes + size as u64, &rest[size..]);
+            (offset, rest) = (offset + BATCH_RECORDS as i64, &rest[size..]);
+            progress.bytes.fetch_add(size as u64, Ordering::Relaxed);
         }
     }
-    Ok(bytes)
+    Ok(())
 }
 
 /// Returns the base offset and the size of the first batch, if it is complete.
@@ -342,7 +369,8 @@ fn first_batch(records: &[u8]) -> Option<(i64, usize)> {
     (size <= records.len()).then_some((i64::from_be_bytes(*base_offset), size))
 }
 
-fn p99_us(mut latencies: Vec<Duration>) -> f64 {
+fn p99_us(latencies: &[Duration]) -> f64 {
+    let mut latencies = latencies.to_vec();
     latencies.sort_unstable();
     latencies[(latencies.len() - 1) * 99 / 100].as_secs_f64() * 1e6
 }
