@@ -1,6 +1,6 @@
 //! `storage remote check` tries a broker's store with a test object. The checks of a takeover only read the store: see [`survey`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -23,9 +23,13 @@ const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 /// A survey is a sample, which takes seconds in a store of any size.
 const LISTED_MAX: usize = 1000;
 const TOPICS_MAX: usize = 20;
+const PARTITIONS_MAX: usize = 1000;
 const SEGMENTS_PER_TOPIC: usize = 3;
 /// The length of a topic id or a segment id in base64.
 const ID_CHARS: usize = 22;
+
+/// The partitions of each topic whose local logs begin in remote storage, if the topic is tiered.
+pub type Offloaded = BTreeMap<String, Vec<i32>>;
 
 /// Exit code 0 if a broker with this file can use its store, and 1 otherwise.
 pub fn check(path: &str, config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8 {
@@ -39,7 +43,7 @@ pub fn check(path: &str, config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8
         Ok(store) => {
             if let (true, Some(format)) = (try_object(&*store, &settings.key_prefix, &mut steps), format) {
                 let mut report = Report::default();
-                Survey::new(store, format).read(None, &BTreeSet::new(), &mut report);
+                Survey::new(store, format).read(None, &Offloaded::new(), &mut report);
                 for line in report.lines {
                     let verdict =
                         if line.verdict == Verdict::Refused { "FAILED".into() } else { line.verdict.to_string() };
@@ -137,14 +141,8 @@ fn try_object(store: &dyn ObjectStore, prefix: &str, steps: &mut Steps<'_, '_>) 
     is_read && is_listed && is_deleted
 }
 
-/// Reports whether this node could read a sample of the segments in its store. It changes nothing. The logs of the `offloaded` topics
-/// depend on the store.
-pub fn survey(
-    settings: RemoteStorage,
-    image: Option<&MetadataImage>,
-    offloaded: &BTreeSet<String>,
-    report: &mut Report,
-) {
+/// Reports whether this node could read a sample of the segments in its store. It changes nothing.
+pub fn survey(settings: RemoteStorage, image: Option<&MetadataImage>, offloaded: &Offloaded, report: &mut Report) {
     match stores::format(&settings)
         .and_then(|format| Ok((stores::connect(&settings, &Environment::of_process())?, format)))
     {
@@ -179,7 +177,7 @@ impl Survey {
     }
 
     /// Without the cluster's `image`, the sample consists of the topics that the listing finds first.
-    fn read(&self, image: Option<&MetadataImage>, offloaded: &BTreeSet<String>, report: &mut Report) {
+    fn read(&self, image: Option<&MetadataImage>, offloaded: &Offloaded, report: &mut Report) {
         let folder = self.prefix.rfind('/').map_or("", |slash| &self.prefix[..=slash]);
         let (listed, at_least) = match self.list(folder) {
             Ok(found) => found,
@@ -192,7 +190,7 @@ impl Survey {
         }
         let Some(image) = image else {
             for ((topic, _), listed) in found.iter().take(TOPICS_MAX) {
-                self.read_topic(topic, listed, at_least, report);
+                self.read_topic(topic, listed, at_least, false, report);
             }
             return;
         };
@@ -205,18 +203,44 @@ impl Survey {
             );
             report.note("segments", what);
         }
-        let topics = tiered_topics(image);
+        let mut topics = tiered_topics(image);
+        topics.sort_by_key(|(topic, _)| !offloaded.contains_key(*topic));
+        self.find_partitions(&topics, offloaded, report);
         for (topic, id) in topics.iter().take(TOPICS_MAX) {
             match self.list(&format!("{}{topic}-{id}/", self.prefix)) {
-                Ok((listed, _)) if listed.is_empty() && offloaded.contains(*topic) => {
-                    report.refuse(*topic, "has no segment here, although its logs have offloaded records; check the bucket and the prefix");
+                Ok((listed, at_least)) => {
+                    self.read_topic(topic, &listed, at_least, offloaded.contains_key(*topic), report)
                 }
-                Ok((listed, at_least)) => self.read_topic(topic, &listed, at_least, report),
                 Err(error) => return report.refuse(*topic, error.message),
             }
         }
         if topics.len() > TOPICS_MAX {
             report.note("segments", format!("{} more tiered topics were not read", topics.len() - TOPICS_MAX));
+        }
+    }
+
+    /// Refuses the offloaded partitions that have no object.
+    fn find_partitions(&self, topics: &[(&str, Uuid)], offloaded: &Offloaded, report: &mut Report) {
+        let mut partitions = topics.iter().flat_map(|(topic, id)| {
+            offloaded.get(*topic).into_iter().flatten().map(move |partition| (topic, id, partition))
+        });
+        let mut missing = Vec::new();
+        for (topic, id, partition) in partitions.by_ref().take(PARTITIONS_MAX) {
+            match self.store.list(&format!("{}{topic}-{id}/{partition}/", self.prefix), 1) {
+                Ok(objects) => missing.extend(objects.is_empty().then(|| format!("{topic}-{partition}"))),
+                Err(error) => return report.refuse(*topic, error.message),
+            }
+        }
+        if let Some(first) = missing.first() {
+            let more = if missing.len() > 1 { format!(" and {} more", missing.len() - 1) } else { String::new() };
+            let what = format!(
+                "the store has no object for the offloaded records of {first}{more}; check the bucket and the prefix, unless custom \
+                 metadata name an earlier prefix"
+            );
+            report.lose("tiered-topics", "partitions", what);
+        }
+        if let more @ 1.. = partitions.count() {
+            report.note("partitions", format!("the objects of {more} more partitions were not looked for"));
         }
     }
 
@@ -228,7 +252,7 @@ impl Survey {
         Ok((objects.into_iter().filter_map(listed).collect(), at_least))
     }
 
-    fn read_topic(&self, topic: &str, listed: &[Listed], at_least: &str, report: &mut Report) {
+    fn read_topic(&self, topic: &str, listed: &[Listed], at_least: &str, is_offloaded: bool, report: &mut Report) {
         if listed.is_empty() {
             return report
                 .note(topic, "has no segment here: either none was copied yet, or the bucket or the prefix is wrong");
@@ -250,6 +274,8 @@ impl Survey {
         }
         if readable > 0 {
             report.ok(topic, format!("{at_least}{} segments; a sample of {readable} is readable", listed.len()));
+        } else if is_offloaded {
+            report.lose("tiered-topics", topic, "has offloaded records, and no sampled segment is readable");
         }
     }
 
@@ -401,6 +427,22 @@ mod tests {
         node.expect(command, &unmounted, 1, &["FAILED write", "mount or create it"]);
         node.expect(command, "remote.log.storage.system.enable=false", 1, &["has no tiered storage"]);
         node.expect("storage remote", "", 1, &["the command is remote check"]);
+    }
+
+    #[test]
+    fn a_takeover_needs_the_objects_of_a_log_that_has_offloaded_records() {
+        let (node, keys) = (TieredNode::new("remote-offloaded"), encryption("public.pem"));
+        let log = node.data.0.join("disk-epochs-0");
+        for suffix in ["log", "index", "timeindex"] {
+            fs::remove_file(log.join(format!("{:020}.{suffix}", 0))).unwrap();
+            fs::write(log.join(format!("{:020}.{suffix}", 10)), "").unwrap();
+        }
+        node.expect("takeover check", &keys, 0, &["ok disk-epochs 1 segments"]);
+        let elsewhere = format!("{keys}rsm.config.key.prefix=kafka/two-");
+        node.expect("takeover check", &elsewhere, 1, &["REFUSED partitions", "records of disk-epochs-0;"]);
+        node.expect("takeover check --accept tiered-topics", &elsewhere, 0, &["note partitions accepted"]);
+        fs::remove_file(node.dir.join(format!("kafka/one-{}", manifest().replace(MANIFEST_SUFFIX, ".log")))).unwrap();
+        node.expect("takeover check", &keys, 1, &["no sampled segment is readable"]);
     }
 
     #[test]

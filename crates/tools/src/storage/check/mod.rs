@@ -162,14 +162,18 @@ pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
     u8::from(worst == Verdict::Refused)
 }
 
-/// The topics whose logs would lack records without remote storage, if they are tiered.
-fn offloaded_topics(dirs: &[PathBuf]) -> BTreeSet<String> {
-    let logs =
-        dirs.iter().flat_map(|dir| logs_in(&RealDisk::default(), dir).into_iter().flatten().map(move |log| (dir, log)));
-    let offloaded = logs
-        .filter(|(dir, log)| replica::has_remote_head(&dir.join(log)))
-        .filter_map(|(_, log)| parse_partition_dir(&log));
-    offloaded.filter(|(_, _, kind)| *kind == DirKind::Replica).map(|(topic, ..)| topic).collect()
+fn offloaded_logs(dirs: &[PathBuf]) -> remote::Offloaded {
+    let mut offloaded = remote::Offloaded::new();
+    for dir in dirs {
+        for log in logs_in(&RealDisk::default(), dir).unwrap_or_default() {
+            if let Some((topic, partition, DirKind::Replica)) = parse_partition_dir(&log)
+                && replica::has_remote_head(&dir.join(log))
+            {
+                offloaded.entry(topic).or_default().push(partition);
+            }
+        }
+    }
+    offloaded
 }
 
 /// Prints the table of each directory and of the remote store, and returns the worst verdict.
@@ -197,7 +201,8 @@ pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     {
         let (mut report, location) = (Report::default(), remote::location(&store));
         let cluster = cluster.as_ref().map(|(_, cluster)| cluster).filter(|cluster| cluster.has_log);
-        remote::survey(store, cluster.map(|cluster| &cluster.image), &offloaded_topics(dirs), &mut report);
+        remote::survey(store, cluster.map(|cluster| &cluster.image), &offloaded_logs(dirs), &mut report);
+        report.accept(asked.accepted);
         worst = worst.max(report.worst());
         print(&location, &report, terminal);
     }
