@@ -22,9 +22,15 @@ pub(crate) fn topic_config(image: &MetadataImage, node: &NodeConfig, topic: &str
     let mut config = TopicConfig::resolve(own, dynamic_configs(image, node), node);
     config.remote_storage_enable &= !metadata::is_system_topic(topic);
     config.cleanup_policy.compact &= topic != metadata::REMOTE_METADATA_TOPIC;
-    // DIFFERS: Kafka lets the brokers' `log.retention.bytes` delete the index of remote storage. Here only the topic's own value does.
-    if topic == metadata::REMOTE_METADATA_TOPIC && own.is_none_or(|own| !own.contains_key("retention.bytes")) {
-        config.retention_bytes = -1;
+    // DIFFERS: Kafka lets the brokers' default retention delete the index of remote storage. Here only the topic's own settings do.
+    if topic == metadata::REMOTE_METADATA_TOPIC {
+        for (key, limit) in
+            [("retention.bytes", &mut config.retention_bytes), ("retention.ms", &mut config.retention_ms)]
+        {
+            if own.is_none_or(|own| !own.contains_key(key)) {
+                *limit = -1;
+            }
+        }
     }
     config
 }

@@ -748,3 +748,14 @@ fn a_follower_whose_job_hangs_deletes_the_objects_if_the_leader_dies() {
     cluster.release_disks();
     cluster.run_until("the store is empty", |cluster| cluster.store.keys().is_empty());
 }
+
+#[test]
+fn the_default_retention_does_not_delete_the_remote_metadata() {
+    let (mut cluster, topic) = tiered_with("log.retention.ms=2000", 3, &[("retention.ms", "-1")]);
+    assert_eq!(cluster.alter_config(1, (TOPIC, tiering::METADATA_TOPIC), "retention.ms", None).0, ErrorCode::None);
+    cluster.run(10_000);
+    cluster.restart_changed(&[1, 2, 3], |_, _| {});
+    cluster.run_until_ready();
+    cluster.run(1_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+}

@@ -253,7 +253,9 @@ impl Survey {
     }
 
     fn read_topic(&self, topic: &str, listed: &[Listed], at_least: &str, is_offloaded: bool, report: &mut Report) {
-        if listed.is_empty() {
+        if listed.is_empty() && is_offloaded {
+            return report.lose("tiered-topics", topic, "has offloaded records, but no manifest here");
+        } else if listed.is_empty() {
             return report
                 .note(topic, "has no segment here: either none was copied yet, or the bucket or the prefix is wrong");
         }
@@ -443,6 +445,8 @@ mod tests {
         node.expect("takeover check --accept tiered-topics", &elsewhere, 0, &["note partitions accepted"]);
         fs::remove_file(node.dir.join(format!("kafka/one-{}", manifest().replace(MANIFEST_SUFFIX, ".log")))).unwrap();
         node.expect("takeover check", &keys, 1, &["no sampled segment is readable"]);
+        fs::remove_file(node.dir.join(format!("kafka/one-{}", manifest()))).unwrap();
+        node.expect("takeover check", &keys, 1, &["no manifest here"]);
     }
 
     #[test]
