@@ -58,6 +58,8 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--seed", "119442"])?;
             // A damaged batch follows a compaction gap that its source does not have.
             simulate(root, &["--seed", "411210"])?;
+            // The replicas' agreed retention needs an age check that this broker's own would skip.
+            simulate(root, &["--seed", "10072037"])?;
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),

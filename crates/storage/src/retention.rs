@@ -139,9 +139,15 @@ impl Log {
             .then(|| now.wall_ms.saturating_sub(self.config.retention_ms))
     }
 
+    /// A new log start hides the remote copies too, so a tiered log deletes only what all replicas agree on.
+    fn agreed_cutoff_ms(&self, now: Now) -> Option<i64> {
+        let own = self.retention_cutoff_ms(now);
+        if self.config.is_tiered { own.min(self.config.agreed_retention.cutoff_ms) } else { own }
+    }
+
     /// Returns the part of the oldest segment that [`Log::apply_retention`] would have to read.
     pub fn cold_retention(&mut self, now: Now) -> Option<ColdRead> {
-        let cutoff_ms = self.retention_cutoff_ms(now).filter(|_| self.remote_head().is_empty())?;
+        let cutoff_ms = self.agreed_cutoff_ms(now).filter(|_| self.remote_head().is_empty())?;
         let oldest = self.segments.values_mut().next()?;
         if oldest.knows_largest_timestamp() && oldest.latest_ms() >= cutoff_ms {
             return None;
@@ -166,13 +172,11 @@ impl Log {
         if !self.remote_head().is_empty() {
             return Ok(false);
         }
-        let (mut cutoff_ms, mut limit) = (self.retention_cutoff_ms(now), limit);
-        // The new log start hides the remote copies too.
-        if self.config.is_tiered {
-            let agreed = self.config.agreed_retention;
-            (cutoff_ms, limit) =
-                (cutoff_ms.min(agreed.cutoff_ms), limit.zip(agreed.bytes).map(|(own, agreed)| own.max(agreed)));
-        }
+        let cutoff_ms = self.agreed_cutoff_ms(now);
+        let limit = match self.config.is_tiered {
+            true => limit.zip(self.config.agreed_retention.bytes).map(|(own, agreed)| own.max(agreed)),
+            false => limit,
+        };
         let (end, oldest) = (self.next_offset, self.first_segment_base());
         // Nothing else would free the last segment of a log without retention, such as a mirror's copy.
         let is_emptied = !self.config.delete && self.user_deleted_end() >= end;
