@@ -133,7 +133,10 @@ impl Term {
             match quorum.append(self.epoch, run, now) {
                 Ok(last) => self.last_offset = last,
                 Err(error) => {
-                    tracing::warn!(%error, "metadata records were not appended; this controller resigns");
+                    // The quorum reports a lost leadership itself, and every clean stop loses it.
+                    if !matches!(error, raft::AppendError::NotLeader { .. }) {
+                        tracing::warn!(%error, "metadata records were not appended; this controller resigns");
+                    }
                     self.has_resigned = true;
                     quorum.resign(self.epoch, now);
                     break;
