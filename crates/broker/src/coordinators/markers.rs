@@ -68,6 +68,8 @@ pub(crate) struct MarkerQueue {
     tasks: BTreeMap<Key, Task>,
     due: BTreeSet<(i64, Key)>,
     paused_until_ms: Option<i64>,
+    /// The client whose oldest task was advanced last.
+    last_client: ClientKey,
     windows: MarkerWindows<SentMarkers>,
     last_task: u64,
 }
@@ -102,11 +104,12 @@ impl MarkerQueue {
         self.take_step(key.clone(), TURN_MARKERS_MAX, now_ms)
     }
 
-    /// After a pause, the oldest task gets half a turn, because smaller ones may never run out.
+    /// After a pause, the next client's oldest task gets half a turn, because smaller ones may never run out.
     fn take_oldest(&mut self, now_ms: i64) -> Option<(Key, Vec<TopicPartition>)> {
         self.paused_until_ms?;
         let due = self.tasks.iter().filter(|(_, task)| !task.is_idle() && task.due_ms <= now_ms);
-        let (key, _) = due.min_by_key(|(_, task)| task.number)?;
+        let (key, task) = due.min_by_key(|(_, task)| (task.client <= self.last_client, task.client, task.number))?;
+        self.last_client = task.client;
         self.take_step(key.clone(), TURN_MARKERS_MAX / 2, now_ms)
     }
 
@@ -364,6 +367,16 @@ mod tests {
         let steps = std::iter::from_fn(|| queue.take_oldest(0)).map(|((_, id), partitions)| (id, partitions.len()));
         assert_eq!(steps.collect::<Vec<_>>(), [("old".into(), 250), ("old".into(), 50), ("new".into(), 2)]);
         assert_eq!(queue.take_due(i64::MAX), None);
+    }
+
+    #[test]
+    fn clients_take_turns_with_their_oldest_transactions() {
+        let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into()));
+        let mut queue = MarkerQueue { paused_until_ms: Some(0), ..Default::default() };
+        (0..100).for_each(|number| queue.add(0, heavy, markers(&number.to_string(), 400)));
+        queue.add(0, light, markers("light", 500));
+        let first = std::iter::from_fn(|| queue.take_oldest(0)).take(4);
+        assert_eq!(first.filter(|((_, id), _)| id == "light").count(), 2);
     }
 
     #[test]
