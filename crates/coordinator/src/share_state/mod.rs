@@ -256,17 +256,17 @@ impl ShareStateShard {
     }
 
     /// Returns how much a write adds to [`ShareStateShard::extra_bytes`]. The result is exact only if it may exceed `room`. A small
-    /// write that only finishes the oldest records counts as nothing, because the next write drops them. A write that leaves
-    /// its partition with too many ranges counts as `usize::MAX`.
-    pub fn growth(&self, key: &SharePartitionKey, write: &StateWrite, room: usize) -> usize {
-        let Some(state) = self.states.get(key) else { return 0 };
+    /// write that only finishes the oldest records counts as nothing, because the next write drops them. Returns `None` for a
+    /// write that leaves its partition with too many ranges.
+    pub fn growth(&self, key: &SharePartitionKey, write: &StateWrite, room: usize) -> Option<usize> {
+        let Some(state) = self.states.get(key) else { return Some(0) };
         let (start_offset, before) = (state.start_offset.max(write.start_offset), state.batches.len());
         let growth = |after: usize| match after.saturating_sub(before.max(INCLUDED_BATCHES)) {
-            1.. if after > BATCHES_MAX => usize::MAX,
-            more => more * BATCH_BYTES,
+            1.. if after > BATCHES_MAX => None,
+            more => Some(more * BATCH_BYTES),
         };
         let at_most = growth(before + 2 * write.batches.len());
-        if at_most <= room {
+        if at_most.is_some_and(|bytes| bytes <= room) {
             return at_most;
         }
         let after = batches::update(&state.batches, &write.batches, start_offset).len();
@@ -274,7 +274,7 @@ impl ShareStateShard {
         let finishes_start = write.batches.first().is_some_and(|first| first.first_offset <= start_offset)
             && write.batches.iter().all(batches::is_finished)
             && write.batches.windows(2).all(is_next);
-        if finishes_start && after <= before + INCLUDED_BATCHES { 0 } else { growth(after) }
+        if finishes_start && after <= before + INCLUDED_BATCHES { Some(0) } else { growth(after) }
     }
 
     fn summary(&self, key: &SharePartitionKey) -> StateSummary {

@@ -159,7 +159,7 @@ fn alternating_outcomes_behind_an_open_record_take_few_ranges() {
     assert_eq!(h.read(0, 0), expected);
     let scattered: Vec<_> = (0..BATCHES_MAX as i64).map(|at| batch(9_000 + 2 * at, 9_000 + 2 * at, 2, 1)).collect();
     let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
-    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 1 << 30), usize::MAX);
+    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 1 << 30), None);
 }
 
 #[test]
@@ -356,12 +356,15 @@ fn only_writes_that_leave_more_gaps_need_memory() {
     h.call(0, initialize(1, 0)).unwrap();
     let scattered: Vec<StateBatch> = (1..=20).map(|at| batch(3 * at, 3 * at, 2, 1)).collect();
     let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
-    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 0), 4 * BATCH_BYTES);
+    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 0), Some(4 * BATCH_BYTES));
     h.call(0, StateRequest::Write(write(0, 0, &scattered))).unwrap();
     assert_eq!(h.shard.extra_bytes().next(), Some(("g", 4 * BATCH_BYTES)));
     let growth = |first, last| h.shard.growth(&key, &write(0, 0, &[batch(first, last, 2, 1)]), 0);
-    assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0]);
-    assert_eq!(h.shard.growth(&key, &write(0, 0, &[batch(0, 0, 2, 1), batch(100, 100, 2, 1)]), 0), 2 * BATCH_BYTES);
+    assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0].map(Some));
+    assert_eq!(
+        h.shard.growth(&key, &write(0, 0, &[batch(0, 0, 2, 1), batch(100, 100, 2, 1)]), 0),
+        Some(2 * BATCH_BYTES)
+    );
 }
 
 #[test]

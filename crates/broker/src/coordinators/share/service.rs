@@ -91,18 +91,20 @@ impl StateService {
     ) -> bool {
         let (StateRequest::Write(write), Some(shard)) = (request, self.runtime.peek(shard)) else { return true };
         let (limit, now_ms) = (MemoryBudget::of(world.config).share_state(), world.now.mono_ms);
-        if now_ms >= self.measure_at_ms && shard.growth(key, write, usize::MAX) > 0 {
+        if now_ms >= self.measure_at_ms && shard.growth(key, write, usize::MAX) != Some(0) {
             (self.used_bytes, self.measure_at_ms) = (self.extra_bytes(), now_ms + MEASURE_MS);
         }
         let room = limit.saturating_sub(self.used_bytes);
         let growth = shard.growth(key, write, room);
-        if growth <= room {
-            self.used_bytes += growth;
-        } else if self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
+        if let Some(bytes) = growth.filter(|bytes| *bytes <= room) {
+            self.used_bytes += bytes;
+            return true;
+        }
+        if self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
             self.warned_ms = Some(now_ms);
             let why = match growth {
-                usize::MAX => "its partition has too many ranges behind an unfinished record".to_owned(),
-                _ => format!(
+                None => "its partition has too many ranges behind an unfinished record".to_owned(),
+                Some(_) => format!(
                     "the ranges of all groups have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
                     limit >> 20
                 ),
@@ -110,7 +112,7 @@ impl StateService {
             let (group, largest_group) = (&*key.group, self.largest_group());
             tracing::warn!(group, largest_group, "the share coordinator refused a write: {why}");
         }
-        growth <= room
+        false
     }
 
     pub fn check(&self) {
