@@ -25,19 +25,45 @@ pub struct RequestSize {
     pub expanded_bytes: usize,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub struct ElementLimits {
+    pub all: usize,
+    /// This limit does not count [`RequestSize::numbers`].
+    pub without_numbers: usize,
+}
+
+impl ElementLimits {
+    pub fn of_all(all: usize) -> ElementLimits {
+        ElementLimits { all, without_numbers: all }
+    }
+}
+
 impl RequestSize {
     /// If the request has more than `elements_max` elements, the result covers only its beginning.
     pub fn of(key: ApiKey, version: i16, body: &[u8], elements_max: usize) -> Result<RequestSize, DecodeError> {
-        let shortcut = (key == ApiKey::Produce).then(|| of_plain_produce(version, body, elements_max));
-        shortcut.flatten().map_or_else(|| Self::walk(key, version, body, elements_max), Ok)
+        Self::within(key, version, body, ElementLimits::of_all(elements_max))
     }
 
-    fn walk(key: ApiKey, version: i16, body: &[u8], elements_max: usize) -> Result<RequestSize, DecodeError> {
+    /// If the request exceeds one of the limits, the result covers only its beginning.
+    pub fn within(key: ApiKey, version: i16, body: &[u8], limits: ElementLimits) -> Result<RequestSize, DecodeError> {
+        let shortcut = (key == ApiKey::Produce).then(|| of_plain_produce(version, body, limits.all));
+        shortcut.flatten().map_or_else(|| Self::walk(key, version, body, limits), Ok)
+    }
+
+    /// Returns the limit that the request exceeds.
+    pub fn exceeds(&self, limits: ElementLimits) -> Option<usize> {
+        match self.elements {
+            all if all > limits.all => Some(limits.all),
+            all => (all - self.numbers > limits.without_numbers).then_some(limits.without_numbers),
+        }
+    }
+
+    fn walk(key: ApiKey, version: i16, body: &[u8], limits: ElementLimits) -> Result<RequestSize, DecodeError> {
         let layout = layout::of_request(key);
         if !layout.has_version(version) {
             return Err(DecodeError::UnsupportedVersion { message: layout.name, version });
         }
-        let mut walk = Walk { version, flexible: version >= layout.flexible_from, elements_max, size: Self::default() };
+        let mut walk = Walk { version, flexible: version >= layout.flexible_from, limits, size: Self::default() };
         match walk.fields(layout.fields, &mut Reader::new(body)) {
             Ok(_) | Err(DecodeError::TooLarge) => Ok(walk.size),
             Err(error) => Err(error),
@@ -63,7 +89,8 @@ impl RequestList {
     pub fn of(key: ApiKey, version: i16, body: &[u8]) -> Result<RequestList, DecodeError> {
         let (layout, r) = (layout::of_request(key), &mut Reader::new(body));
         let flexible = version >= layout.flexible_from;
-        let mut walk = Walk { version, flexible, elements_max: usize::MAX, size: RequestSize::default() };
+        let mut walk =
+            Walk { version, flexible, limits: ElementLimits::of_all(usize::MAX), size: RequestSize::default() };
         for (at, field) in layout.fields.iter().enumerate().filter(|(_, f)| f.tag.is_none() && f.is_in(version)) {
             let before = 0..r.position();
             if !field.is_array {
@@ -74,7 +101,7 @@ impl RequestList {
             let mut item_elements_max = 0;
             for _ in 0..len {
                 walk.value(field.kind, r)?;
-                item_elements_max = item_elements_max.max(std::mem::take(&mut walk.size.elements));
+                item_elements_max = item_elements_max.max(std::mem::take(&mut walk.size).elements);
             }
             let end = r.position();
             walk.fields(&layout.fields[at + 1..], r)?;
@@ -162,14 +189,14 @@ fn has_only_numbers(kind: Kind) -> bool {
 struct Walk {
     version: i16,
     flexible: bool,
-    elements_max: usize,
+    limits: ElementLimits,
     size: RequestSize,
 }
 
 impl Walk {
     fn count(&mut self, elements: usize) -> Result<(), DecodeError> {
         self.size.elements = self.size.elements.saturating_add(elements);
-        if self.size.elements > self.elements_max { Err(DecodeError::TooLarge) } else { Ok(()) }
+        if self.size.exceeds(self.limits).is_some() { Err(DecodeError::TooLarge) } else { Ok(()) }
     }
 
     fn add_bytes(&mut self, bytes: usize, times: usize) {
@@ -209,12 +236,7 @@ impl Walk {
     fn field(&mut self, field: &'static Field, r: &mut Reader<'_>) -> Result<usize, DecodeError> {
         if field.is_array {
             let len = r.array_len(self.flexible, 1, 0)?.unwrap_or(0);
-            self.size.numbers += if has_only_numbers(field.kind) { len } else { 0 };
-            self.count(len)?;
-            for _ in 0..len {
-                self.value(field.kind, r)?;
-            }
-            return Ok(0);
+            return if len == 0 { Ok(0) } else { self.items(field.kind, len, r).map(|()| 0) };
         }
         let is_null = match field.kind {
             Kind::Struct(_) if field.is_nullable(self.version) && field.tag.is_some() => r.uvarint()? == 0,
@@ -222,6 +244,12 @@ impl Walk {
             _ => false,
         };
         if is_null { Ok(0) } else { self.value(field.kind, r) }
+    }
+
+    fn items(&mut self, kind: Kind, len: usize, r: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.size.numbers += if has_only_numbers(kind) { len } else { 0 };
+        self.count(len)?;
+        (0..len).try_for_each(|_| self.value(kind, r).map(drop))
     }
 
     #[inline(always)]
@@ -272,7 +300,7 @@ mod tests {
             let body = encode_all(&request, version).unwrap();
             assert_eq!(
                 of_plain_produce(version, &body, 6),
-                Some(RequestSize::walk(ApiKey::Produce, version, &body, 6).unwrap())
+                Some(RequestSize::walk(ApiKey::Produce, version, &body, ElementLimits::of_all(6)).unwrap())
             );
             assert_eq!(of_plain_produce(version, &body, 5), None);
         }

@@ -12,7 +12,7 @@ const USAGE: &str = "bench neighbours [--elements N] [--only kafka|zwirn]";
 const SETTINGS: &str = "offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n\
                         transaction.state.log.min.isr=1\nshare.coordinator.state.topic.replication.factor=1\n\
                         share.coordinator.state.topic.min.isr=1\nmin.insync.replicas=1\ndefault.replication.factor=1\n\
-                        group.initial.rebalance.delay.ms=0\n\
+                        group.initial.rebalance.delay.ms=0\nzwirn.memory.max.bytes=1073741824\n\
                         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                         super.users=User:ANONYMOUS\n";
 

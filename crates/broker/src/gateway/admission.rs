@@ -13,7 +13,7 @@ use locks::Mutex;
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
 use protocol::messages::{DescribeClusterRequest, DescribeConfigsRequest, FetchRequest};
-use protocol::request_size::RequestSize;
+use protocol::request_size::{ElementLimits, RequestSize};
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Caller, Operation, ResourceType};
@@ -80,20 +80,20 @@ impl RequestCost {
         let Some(api) = apis::find(head.key) else { return Ok(RequestCost::default()) };
         let body = &frame[head.body_at..];
         let factor = if is_from_node { apis::BETWEEN_NODES } else { api.elements_factor };
-        let mut base = world.config.zwirn_request_max_elements.unsigned_abs() as usize;
-        let mut elements_max = base * factor;
-        let mut size = RequestSize::of(head.key, head.version, body, elements_max)?;
-        let others = |size: RequestSize| if api.has_many_numbers { size.elements - size.numbers } else { 0 };
-        if size.elements > elements_max || others(size) > base {
-            let more = world.image.partition_count() * PARTITION_ELEMENTS;
-            (base, elements_max) = (base + more, elements_max + more);
-            size = RequestSize::of(head.key, head.version, body, elements_max)?;
-        }
-        let exceeds = match EXPANDED_BYTES_MAX * if is_from_node { NODE_BYTES_FACTOR } else { 1 } {
-            _ if size.elements > elements_max => Some(Limit::Elements(elements_max)),
-            _ if others(size) > base => Some(Limit::Elements(base)),
-            max => (size.expanded_bytes > max).then_some(Limit::ExpandedBytes(max)),
+        let base = world.config.zwirn_request_max_elements.unsigned_abs() as usize;
+        let limits_with = |more: usize| {
+            let all = base * factor + more;
+            ElementLimits { all, without_numbers: if api.has_many_numbers { base + more } else { all } }
         };
+        let mut limits = limits_with(0);
+        let mut size = RequestSize::within(head.key, head.version, body, limits)?;
+        if size.exceeds(limits).is_some() {
+            limits = limits_with(world.image.partition_count() * PARTITION_ELEMENTS);
+            size = RequestSize::within(head.key, head.version, body, limits)?;
+        }
+        let bytes_max = EXPANDED_BYTES_MAX * if is_from_node { NODE_BYTES_FACTOR } else { 1 };
+        let too_many_bytes = (size.expanded_bytes > bytes_max).then_some(Limit::ExpandedBytes(bytes_max));
+        let exceeds = size.exceeds(limits).map(Limit::Elements).or(too_many_bytes);
         let kept_bytes = if head.key == ApiKey::Produce { 0 } else { frame.len() };
         Ok(RequestCost { size, kept_bytes, exceeds, is_from_node })
     }
@@ -117,7 +117,7 @@ impl RequestCost {
 /// Requests that are not prompt share the node's time with those that are.
 #[derive(Default)]
 pub(super) struct Admission {
-    turns: Turns,
+    pub(super) turns: Turns,
     /// The API and the elements of the last request that was admitted, unless it came from a node.
     latest: Option<(ApiKey, usize)>,
     /// The time that its response will take after its handler has returned.
@@ -176,6 +176,7 @@ impl Gateway {
         (head, frame): (&Head, &[u8]),
         world: &World<'_>,
     ) -> Result<Option<RequestCost>, DecodeError> {
+        self.admission.turns.end_follow_up(world.now.mono_ms);
         let Some(connection) = self.connections.get(conn) else { return Ok(Some(RequestCost::default())) };
         let earlier = self.admission.delayed.remove(&conn);
         let is_between_nodes = || apis::find(head.key).is_some_and(|api| api.is_between_nodes(connection.kind));

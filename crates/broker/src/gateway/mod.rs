@@ -198,7 +198,7 @@ impl Gateway {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.connections.next_deadline().min(self.stuck.next_deadline())
+        self.connections.next_deadline().min(self.stuck.next_deadline()).min(self.admission.turns.next_deadline())
     }
 
     // Connections from other brokers.

@@ -28,13 +28,43 @@ pub(super) struct Turns {
     last_turn_ms: i64,
     /// Until these times, a client's prompt requests of one API take turns too, because one of them was long.
     demotions: BTreeMap<(ClientKey, ApiKey), i64>,
+    follow_up: Option<FollowUp>,
+}
+
+/// The work that follows the request which has started a pause: the node's turn encodes its response, and the driver sends it. Nobody
+/// measures that work, so the pause and the client's wait are prolonged by the time until the next event.
+struct FollowUp {
+    client: ClientKey,
+    since_ms: i64,
+    has_turn_run: bool,
 }
 
 impl Turns {
     /// Whether no client has to wait.
     #[inline]
     pub fn is_idle(&self, now_ms: i64) -> bool {
-        now_ms >= self.last_turn_ms
+        now_ms >= self.last_turn_ms && self.follow_up.is_none()
+    }
+
+    /// The driver must not sleep during a follow-up, or its sleep would count as work.
+    pub fn next_deadline(&self) -> i64 {
+        if self.follow_up.is_some() { i64::MIN } else { i64::MAX }
+    }
+
+    /// Call this at the start of each full turn of the node.
+    pub fn on_node_turn(&mut self, now_ms: i64) {
+        self.end_follow_up(now_ms);
+        self.follow_up.iter_mut().for_each(|work| work.has_turn_run = true);
+    }
+
+    /// Call this before a request is admitted.
+    pub fn end_follow_up(&mut self, now_ms: i64) {
+        let Some(FollowUp { client, since_ms, .. }) = self.follow_up.take_if(|work| work.has_turn_run) else { return };
+        let took_ms = (now_ms - since_ms).clamp(0, COUNTED_MS_MAX);
+        self.paused_until_ms += took_ms;
+        let own_ms = self.turns.entry(client).or_default();
+        *own_ms += took_ms;
+        self.last_turn_ms = self.last_turn_ms.max(*own_ms).max(self.paused_until_ms);
     }
 
     /// Returns 0 for a client that has not been busy lately.
@@ -84,8 +114,10 @@ impl Turns {
         };
         self.last_turn_ms = self.last_turn_ms.max(turn_ms);
         self.turns.retain(|_, turn_ms| now_ms - *turn_ms < LEAD_MS_MAX);
-        let own_ms = self.turns.entry(busiest.map_or(client, |(busiest, _)| busiest)).or_default();
+        let client = busiest.map_or(client, |(busiest, _)| busiest);
+        let own_ms = self.turns.entry(client).or_default();
         *own_ms = turn_ms.max(*own_ms);
+        self.follow_up = Some(FollowUp { client, since_ms: ended_ms, has_turn_run: false });
         is_long
     }
 }
@@ -102,8 +134,21 @@ mod tests {
             turns.count(client(number), 100_000_000, number * 102);
         }
         turns.count(client(-1), 5_000_000, 102_000);
+        (0..2).for_each(|_| turns.on_node_turn(102_005));
         assert!((102_500..=102_005 + LEAD_MS_MAX).contains(&turns.wait_until_ms(client(-1))));
         assert!(turns.turns.len() < 25 && turns.is_idle(102_005 + LEAD_MS_MAX));
+    }
+
+    #[test]
+    fn the_work_after_a_request_does_not_use_up_the_pause() {
+        let ([heavy, light], mut turns) =
+            ([1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into())), Turns::default());
+        turns.count(heavy, 10_000_000, 1_000);
+        turns.on_node_turn(1_010);
+        assert!(!turns.is_idle(1_100) && turns.next_deadline() < 1_010);
+        turns.end_follow_up(1_100);
+        assert_eq!([heavy, light].map(|client| turns.wait_until_ms(client)), [1_112, 1_102]);
+        assert!(turns.is_idle(1_112) && turns.next_deadline() == i64::MAX);
     }
 
     #[test]

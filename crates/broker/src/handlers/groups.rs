@@ -1,7 +1,7 @@
 //! The group and offset APIs. Each request goes to its group's shard, or gets an error that makes the client look up
 //! the coordinator.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use coordinator::{CLASSIC, CONSUMER, ClientInfo, GroupShard, ID_BYTES_MAX, OffsetTopic, partition_of};
 use protocol::PartitionKey;
@@ -19,6 +19,7 @@ use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::lists::Results;
+use super::offset_topics::OffsetTopics;
 use super::{Call, Handled, share_groups};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
@@ -329,25 +330,13 @@ pub(crate) fn offset_delete(
     if !rights.may(Operation::Delete, ResourceType::Group, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
     }
-    let mut refused: BTreeMap<(String, i32), ErrorCode> = BTreeMap::new();
-    for topic in &request.topics {
-        let may_read = rights.may(Operation::Read, ResourceType::Topic, &topic.name);
-        for partition in topic.partitions.iter().map(|p| p.partition_index) {
-            let key = call.world.image.partition_key(&topic.name, partition);
-            let code = match key.is_some_and(|key| call.world.image.partition(key.topic_id, key.partition).is_some()) {
-                _ if !may_read => ErrorCode::TopicAuthorizationFailed,
-                false => ErrorCode::UnknownTopicOrPartition,
-                true => continue,
-            };
-            refused.insert((topic.name.to_string(), partition), code);
-        }
-    }
-    let unknown = refused.iter().filter(|(_, code)| **code == ErrorCode::UnknownTopicOrPartition);
-    let unknown = unknown.map(|((topic, partition), _)| PartitionRef::named(topic, *partition));
+    let topics = OffsetTopics::of(call, request.topics.iter().map(|topic| &*topic.name), false);
+    let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&*t.name, p.partition_index)));
+    let unknown = partitions.filter_map(|(topic, partition)| topics.unknown(topic, partition));
     if holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
         return Ok(Reply::Later);
     }
-    let refused = |topic: &str, partition: i32| refused.get(&(topic.to_owned(), partition)).copied();
+    let refused = |topic: &str, partition: i32| topics.id_of(topic, partition).err();
     let world = call.world;
     match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
         Ok((shard, token)) => {

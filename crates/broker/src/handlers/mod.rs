@@ -25,6 +25,7 @@ pub(crate) mod metadata;
 pub(crate) mod mirrors;
 pub(crate) mod offset_fetch;
 pub(crate) mod offset_for_leader_epoch;
+mod offset_topics;
 pub(crate) mod produce;
 pub(crate) mod produce_response;
 mod produce_trouble;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coordinator::CommittedOffset;
+use coordinator::{CommittedOffset, GroupShard};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -101,23 +101,22 @@ fn fetch_group(
     let checked = coordinators.group_shard(&group, &call.world).and_then(|shard| {
         let member = asked.member_id.as_deref().filter(|_| version >= OffsetFetchRequestGroup::MEMBER_EPOCH_SINCE);
         let epoch = if version >= OffsetFetchRequestGroup::MEMBER_EPOCH_SINCE { asked.member_epoch } else { -1 };
-        shard.check_fetch(&group, member, epoch)
+        shard.check_fetch(&group, member, epoch).map(|()| &*shard)
     });
     let checked = if is_denied { Err(ErrorCode::GroupAuthorizationFailed) } else { checked };
     let (error, topics) = match checked {
         Err(code) if version >= OffsetFetchResponse::ERROR_CODE_SINCE => (code, Vec::new()),
         Err(code) => (code, asked.topics.as_ref().map(|t| failed_topics(t, code)).unwrap_or_default()),
-        Ok(_) => {
+        Ok(shard) => {
             let topics = match &asked.topics {
                 Some(topics) => {
                     let mut described = BTreeSet::new();
-                    let found = topics
-                        .iter()
-                        .map(|t| fetch_topic(call, &group, t, (require_stable, &mut described), coordinators));
+                    let found =
+                        topics.iter().map(|t| fetch_topic(call, &group, t, (require_stable, &mut described), shard));
                     let (known, unknown): (Vec<_>, Vec<_>) = found.partition(|t| t.0);
                     known.into_iter().chain(unknown).map(|t| t.1).collect()
                 }
-                None => fetch_all(call, &group, require_stable, coordinators),
+                None => fetch_all(call, &group, require_stable, shard),
             };
             (ErrorCode::None, topics)
         }
@@ -131,7 +130,7 @@ fn fetch_topic(
     group: &str,
     asked: &OffsetFetchRequestTopics<'_>,
     (require_stable, described): (bool, &mut BTreeSet<(String, i32)>),
-    coordinators: &mut Coordinators,
+    shard: &GroupShard,
 ) -> (bool, OffsetFetchResponseTopics<'static>) {
     let version = call.version();
     let name = match version {
@@ -146,9 +145,6 @@ fn fetch_topic(
     if !call.authorize(Operation::Describe, ResourceType::Topic, &name) {
         return (false, failed_topic(asked, ErrorCode::TopicAuthorizationFailed));
     }
-    let Ok(shard) = coordinators.group_shard(group, &call.world) else {
-        return (true, failed_topic(asked, ErrorCode::NotCoordinator));
-    };
     // DIFFERS: Kafka compares the topic's id only if the request has one. A group whose coordinator has missed the deletion of a
     // topic then skips the first records of a new topic with that name.
     let topic_id = call.world.image.topic_ids.get(&name).copied().unwrap_or_default();
@@ -174,10 +170,9 @@ fn fetch_all(
     call: &Call<'_>,
     group: &str,
     require_stable: bool,
-    coordinators: &mut Coordinators,
+    shard: &GroupShard,
 ) -> Vec<OffsetFetchResponseTopics<'static>> {
     let version = call.version();
-    let Ok(shard) = coordinators.group_shard(group, &call.world) else { return Vec::new() };
     let offsets = shard.offsets_of(group).map(|(topic, partition, offset)| {
         let is_unstable = require_stable && shard.is_unstable(group, topic, partition);
         (topic, offset.topic_id, if is_unstable { unstable(partition) } else { found(partition, Some(offset)) })

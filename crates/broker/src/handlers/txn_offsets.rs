@@ -1,17 +1,16 @@
 //! TxnOffsetCommit: offsets that take effect when their transaction commits.
 
-use std::collections::BTreeMap;
-
 use coordinator::{OFFSETS_TOPIC, Producer, VerificationGuard};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::TxnOffsetCommitRequest;
 use protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
 use protocol::refusal::Refuse;
-use protocol::wire::{DecodeError, Uuid};
+use protocol::wire::DecodeError;
 use security::acl::{Operation, ResourceType};
 use storage::Guard;
 
+use super::offset_topics::OffsetTopics;
 use super::{Call, Handled};
 use crate::coordinators::{
     Coordinators, PendingWrite, TransactionSupport, VerificationRequest, txn_offset_commit_for_version,
@@ -21,9 +20,6 @@ use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
 const NO_SEQUENCE: i32 = -1;
-
-/// Each partition's topic id, or the error that prevents its commit.
-type TopicIds = BTreeMap<(String, i32), Result<Uuid, ErrorCode>>;
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -47,30 +43,28 @@ pub(crate) fn handle(
     if let Some(code) = denied {
         return Ok(refuse(call, &request, code));
     }
-    let places = txn_offset_places(call, &request);
-    let unknown = places.iter().filter(|(_, place)| **place == Err(ErrorCode::UnknownTopicOrPartition));
+    let topics = topics_of(call, &request);
+    let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&*t.name, p.partition_index)));
+    let failed = partitions.clone().filter(|(topic, partition)| topics.id_of(topic, *partition).is_err()).count();
+    let unknown = partitions.clone().filter_map(|(topic, partition)| topics.unknown(topic, partition));
     let unknown_ids = request.topics.iter().filter(|topic| topic.name.is_empty() && !topic.topic_id.is_zero());
-    let unknown = unknown
-        .map(|((topic, partition), _)| PartitionRef::named(topic, *partition))
-        .chain(unknown_ids.map(|topic| PartitionRef::ById(PartitionKey::new(topic.topic_id, 0))));
-    if places.values().any(Result::is_err) && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
+    let unknown = unknown.chain(unknown_ids.map(|topic| PartitionRef::ById(PartitionKey::new(topic.topic_id, 0))));
+    if failed > 0 && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
         return Ok(Reply::Later);
     }
-    if !places.is_empty() && places.values().all(Result::is_err) {
+    if failed > 0 && failed == partitions.count() {
         // There is nothing to ask a coordinator about.
         let mut response = request.refusal(call.version(), ErrorCode::UnknownTopicOrPartition, None);
         for topic in &mut response.topics {
             for p in &mut topic.partitions {
-                if let Some(Err(code)) = places.get(&(topic.name.to_string(), p.partition_index)) {
-                    p.error_code = (*code).into();
-                }
+                p.error_code = topics.id_of(&topic.name, p.partition_index).map_or_else(i16::from, |_| p.error_code);
             }
         }
         return Ok(call.respond(&response));
     }
     match begin_txn_offsets(call, &request, support, replicas, coordinators) {
         Err(code) => Ok(refuse(call, &request, code)),
-        Ok(None) => Ok(commit_txn_offsets(call, body, (&request, &places), VerificationGuard(None), coordinators)),
+        Ok(None) => Ok(commit_txn_offsets(call, body, (&request, &topics), VerificationGuard(None), coordinators)),
         Ok(Some((partition, guard))) => {
             let Some(conn) = call.cx.reply.to.conn() else {
                 return Ok(refuse(call, &request, ErrorCode::InvalidRequest));
@@ -146,8 +140,8 @@ pub(crate) fn resume(
     let request = decode_with_names(call, body)?;
     Ok(match outcome {
         Ok(guard) => {
-            let places = txn_offset_places(call, &request);
-            commit_txn_offsets(call, body, (&request, &places), VerificationGuard(Some(guard.0)), coordinators)
+            let topics = topics_of(call, &request);
+            commit_txn_offsets(call, body, (&request, &topics), VerificationGuard(Some(guard.0)), coordinators)
         }
         // Clients retry on this error without looking for another group coordinator.
         Err(ErrorCode::NetworkException) => refuse(call, &request, ErrorCode::CoordinatorLoadInProgress),
@@ -158,12 +152,11 @@ pub(crate) fn resume(
 fn commit_txn_offsets(
     call: &Call<'_>,
     body: &[u8],
-    (request, places): (&TxnOffsetCommitRequest<'_>, &TopicIds),
+    (request, topics): (&TxnOffsetCommitRequest<'_>, &OffsetTopics<'_>),
     proof: VerificationGuard,
     coordinators: &mut Coordinators,
 ) -> Reply {
-    let unknown = Err(ErrorCode::UnknownTopicOrPartition);
-    let topic_of = |topic: &str, partition: i32| places.get(&(topic.to_owned(), partition)).copied().unwrap_or(unknown);
+    let topic_of = |topic: &str, partition: i32| topics.id_of(topic, partition);
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &call.world) {
         Ok((shard, token)) => {
             shard.commit_in_transaction((request, call.version()), &topic_of, proof, token, call.world.now)
@@ -173,28 +166,9 @@ fn commit_txn_offsets(
     Reply::Later
 }
 
-fn txn_offset_places(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>) -> TopicIds {
-    let rights = call.rights();
-    let mut places = BTreeMap::new();
-    for topic in &request.topics {
-        let has_unknown_id = call.version() >= TxnOffsetCommitRequestTopic::TOPIC_ID_SINCE && topic.name.is_empty();
-        let may_read = !has_unknown_id && rights.may(Operation::Read, ResourceType::Topic, &topic.name);
-        for partition in topic.partitions.iter().map(|p| p.partition_index) {
-            let key = call
-                .world
-                .image
-                .partition_key(&topic.name, partition)
-                .filter(|key| call.world.image.partition(key.topic_id, partition).is_some());
-            let found = match key {
-                _ if has_unknown_id => Err(ErrorCode::UnknownTopicId),
-                _ if !may_read => Err(ErrorCode::TopicAuthorizationFailed),
-                None => Err(ErrorCode::UnknownTopicOrPartition),
-                Some(PartitionKey { topic_id: id, .. }) => Ok(id),
-            };
-            places.insert((topic.name.to_string(), partition), found);
-        }
-    }
-    places
+fn topics_of<'a>(call: &Call<'a>, request: &'a TxnOffsetCommitRequest<'_>) -> OffsetTopics<'a> {
+    let has_ids = call.version() >= TxnOffsetCommitRequestTopic::TOPIC_ID_SINCE;
+    OffsetTopics::of(call, request.topics.iter().map(|topic| &*topic.name), has_ids)
 }
 
 fn refuse(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>, code: ErrorCode) -> Reply {

@@ -145,7 +145,7 @@ impl RequestHolds {
         world: &World<'_>,
     ) -> bool {
         let Some((_, wait)) = self.begin(cx, Need::Metadata, HOLD_MS, world) else { return false };
-        let limit_ms = self.barrier_limit_ms(&wait, world);
+        let limit_ms @ 1.. = self.barrier_limit_ms(&wait, world) else { return false };
         let unknown = partitions.into_iter().filter(|partition| known_key(partition, world).is_none());
         self.enqueue(
             wait,

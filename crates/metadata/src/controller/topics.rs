@@ -39,7 +39,7 @@ pub fn topic_name_error(name: &str) -> Option<String> {
         "the empty string is not allowed".to_owned()
     } else if name == "." || name == ".." {
         format!("'{name}' is not allowed")
-    } else if name.encode_utf16().count() > NAME_BYTES_MAX {
+    } else if name.len() > NAME_BYTES_MAX && name.encode_utf16().count() > NAME_BYTES_MAX {
         format!("the length of '{name}' is longer than the max allowed length {NAME_BYTES_MAX}")
     } else if !name.bytes().all(is_legal) {
         format!("'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'")

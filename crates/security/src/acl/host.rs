@@ -21,6 +21,9 @@ struct Network {
 impl Host {
     /// A text that is neither the wildcard, an address nor a network covers nothing.
     pub fn new(text: &str) -> Host {
+        if text == WILDCARD {
+            return Host { text: text.to_owned(), network: None };
+        }
         let single = |address: IpAddr| Network { address, prefix_bits: if address.is_ipv4() { 32 } else { 128 } };
         let address = text.parse().ok().map(|address: IpAddr| single(address.to_canonical()));
         Host { text: text.to_owned(), network: address.or_else(|| Network::parse(text).ok()) }

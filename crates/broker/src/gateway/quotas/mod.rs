@@ -436,6 +436,7 @@ impl Gateway {
 
     /// Unmutes the connections whose time is up, and closes those with a pending close.
     pub fn end_throttles(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        self.admission.turns.on_node_turn(now.mono_ms);
         while let Some((conn, DelayedClose { reason, answer })) = self.connections.unmute(now.mono_ms) {
             if let Some((slot, frame)) = answer {
                 self.connections.answer(conn, slot, Some(frame), |effect| effects.push(effect));

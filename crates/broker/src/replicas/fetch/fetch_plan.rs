@@ -204,7 +204,7 @@ impl FetchPlanner<'_> {
             partitions.iter().any(|part| matches!(part.action, Action::Redirect(_) | Action::Deny | Action::Absent));
         if has_refusal {
             // Kafka lists the partitions that do not exist last. The order must not reveal those of a denied topic.
-            partitions.sort_by_key(|part| {
+            partitions.sort_by_cached_key(|part| {
                 part.action != Action::Deny && world.image.partition(part.key.topic_id, part.key.partition).is_none()
             });
         }
