@@ -159,6 +159,7 @@ pub enum Limit {
     Requests(usize),
     Responses(usize),
     Coordinators(usize),
+    PendingOffsets(usize),
     Sessions(usize),
     MissingPartitions(usize),
     SharePartitions(usize),
@@ -191,6 +192,9 @@ impl fmt::Display for Limit {
             Limit::Requests(bytes) => ("waiting requests", bytes),
             Limit::Responses(bytes) => ("unread responses", bytes),
             Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
+            Limit::PendingOffsets(max) => {
+                return write!(f, "the client's open transactions have {max} offsets (zwirn.request.max.elements)");
+            }
             Limit::Sessions(bytes) => ("fetch sessions", bytes),
             Limit::MissingPartitions(max) => {
                 return write!(
@@ -213,6 +217,9 @@ impl fmt::Display for Limit {
 pub struct ClientKey(u64);
 
 impl ClientKey {
+    /// All reads for dead letters share this client's turn.
+    pub(crate) const DEAD_LETTERS: ClientKey = ClientKey(1);
+
     /// Identifies the client for the crates below this one.
     pub(crate) fn number(self) -> u64 {
         self.0
