@@ -94,7 +94,16 @@ impl SharePartition {
                 transitions.push(transition);
             }
         }
-        Ok((!transitions.is_empty()).then(|| self.write(transitions, true)))
+        let needs_write = !transitions.is_empty() || acknowledgements.iter().any(|one| self.rests_on_start(one));
+        Ok(needs_write.then(|| self.write(transitions, true)))
+    }
+
+    /// Whether an accept or reject succeeds only because of a start offset that is not stored yet.
+    // DIFFERS: Kafka confirms an acknowledgement below the start offset at once. An expired last delivery moves that offset before it is
+    // stored, so a new leader can deliver the confirmed record again. Zwirn stores the offset first.
+    fn rests_on_start(&self, Acknowledgement { offsets, kind }: &Acknowledgement) -> bool {
+        let unstored = OffsetRange::new(self.stored_start.unwrap_or(Offset::ZERO), self.in_flight.start);
+        matches!(kind, AcknowledgeType::Accept | AcknowledgeType::Reject) && !unstored.intersection(*offsets).is_empty()
     }
 
     /// Returns how many ranges the acknowledgements add at most. They must be sorted by offset.

@@ -167,6 +167,19 @@ fn a_bad_acknowledgement_changes_nothing() {
 }
 
 #[test]
+fn a_late_accept_of_an_expired_last_delivery_waits_until_the_start_offset_is_stored() {
+    let mut s = Scenario::new(CONFIG, &[(0, 0, 0, 4)]);
+    assert_eq!(s.fetch("a", 1), [(0, 0, 5)]);
+    s.partition.expire_locks(LOCK_MS);
+    // The write of the expiry never commits.
+    s.partition.take_outputs();
+    for _ in 0..2 {
+        assert_eq!(s.acknowledge("a", &[(0, 0, Accept)]), ErrorCode::None);
+        assert_eq!(Vec::from_iter(s.writes.iter().map(|write| write.start_offset)), [Offset(1)]);
+    }
+}
+
+#[test]
 fn a_new_leader_delivers_the_gaps_between_stored_batches_and_resumes_dead_letters() {
     let mut s = Scenario::new(CONFIG, &[(0, 4, 2, 1), (12, 14, 3, 1), (15, 16, 0, 2), (25, 29, 4, 1)]);
     assert_eq!(s.fetch("a", 25), [(5, 11, 1), (15, 16, 3), (17, 24, 1), (30, 39, 1)]);
