@@ -61,6 +61,14 @@ impl Read {
         let result = self.record_query().map(|_| ReadAnswer::Nothing).ok_or(ErrorCode::RequestTimedOut);
         self.answer(result, replicas, world);
     }
+
+    /// Ends a read that has got no turn. A dead letter learns the difference, because it gives up on a store that does not answer.
+    pub fn turn_away(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        match self.request.client {
+            ClientKey::DEAD_LETTERS => self.answer(Err(ErrorCode::ThrottlingQuotaExceeded), replicas, world),
+            _ => self.time_out(replicas, world),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -133,7 +141,7 @@ impl ReadQueue {
                 if read.deadline_ms > now_ms && (is_fetch || is_awaited) {
                     return true;
                 }
-                read.time_out(replicas, world);
+                read.turn_away(replicas, world);
                 read.deadline_ms = now_ms + RECORDS_WAIT_MS;
                 self.fetches -= usize::from(is_fetch && !is_awaited);
                 is_fetch && is_awaited

@@ -89,7 +89,7 @@ impl Reads {
         if let Some(mut unqueued) =
             self.waiting.add(read, world.config.remote_log_reader_max_pending_tasks as usize, replicas)
         {
-            unqueued.time_out(replicas, world);
+            unqueued.turn_away(replicas, world);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The memory and the worker that the dead letters of all share partitions share.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::CacheKey;
 use crate::client_queues::ClientQueues;
@@ -31,6 +31,8 @@ pub(super) struct DeadLetterBudget {
     reservations: BTreeMap<u64, (ClientKey, usize)>,
     /// The share partitions that wait for memory, each with the size of its read.
     waiting: ClientQueues<(CacheKey, usize)>,
+    /// These no longer wait. One pass removes them all, because thousands can be unloaded at once.
+    withdrawn: BTreeSet<CacheKey>,
     reads: u64,
     /// The worker also validates producers' batches, so it gets one encoding at a time.
     encodings: ClientQueues<(u64, DeadLetterEncoding)>,
@@ -40,7 +42,8 @@ pub(super) struct DeadLetterBudget {
 
 impl DeadLetterBudget {
     pub fn has_work(&self) -> bool {
-        self.next_client().is_some() || (self.running_encoding.is_none() && self.encodings.first().is_some())
+        let can_encode = self.running_encoding.is_none() && self.encodings.first().is_some();
+        can_encode || !self.withdrawn.is_empty() || self.next_client().is_some()
     }
 
     fn next_client(&self) -> Option<ClientKey> {
@@ -53,15 +56,24 @@ impl DeadLetterBudget {
     }
 
     pub fn wait(&mut self, client: ClientKey, key: CacheKey, bytes: usize) {
+        self.remove_withdrawn();
         self.waiting.update(client, |queue| queue.push_back((key, bytes)));
     }
 
     pub fn stop_waiting(&mut self, key: CacheKey) {
-        self.waiting.retain(|(waiting, _)| *waiting != key);
+        self.withdrawn.insert(key);
+    }
+
+    fn remove_withdrawn(&mut self) {
+        if !self.withdrawn.is_empty() {
+            let withdrawn = std::mem::take(&mut self.withdrawn);
+            self.waiting.retain(|(key, _)| !withdrawn.contains(key));
+        }
     }
 
     /// Returns the next share partition that may begin a read.
     pub fn admit(&mut self) -> Option<CacheKey> {
+        self.remove_withdrawn();
         let client = self.next_client()?;
         self.reads += 1;
         if self.reads.is_multiple_of(TURN_READS) {
@@ -131,6 +143,17 @@ mod tests {
             budget.release(id);
         }
         assert_eq!(order, [0, 2, 3, 4, 1]);
+    }
+
+    #[test]
+    fn a_partition_that_is_unloaded_loses_its_place() {
+        let (mut budget, client) = (DeadLetterBudget::default(), ClientKey::default());
+        let key = |group| (PartitionKey::new(Default::default(), 0), group);
+        (0..3).for_each(|group| budget.wait(client, key(group), 1));
+        (0..2).for_each(|group| budget.stop_waiting(key(group)));
+        budget.wait(client, key(0), 1);
+        assert_eq!(std::iter::from_fn(|| budget.admit()).collect::<Vec<_>>(), [key(2), key(0)]);
+        assert!(!budget.has_work());
     }
 
     #[test]

@@ -85,6 +85,8 @@ pub(super) struct DeadLetterQueue {
     refusal: Option<Refusal>,
     /// No read of originals has succeeded since this time.
     unreadable_since_ms: Option<i64>,
+    /// The log has reported that dead letters lose their values, and no read has succeeded since.
+    has_warned: bool,
     /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
     large_batch_bytes: usize,
 }
@@ -214,9 +216,9 @@ impl SharePartitions {
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
         queue.step = Step::Reading;
-        // The read holds memory that all groups share, so it must not wait behind a client's fetches. All dead letters share one turn.
+        // The read holds memory that all groups share, so it must not wait behind a client's fetches.
         let read = (OperationKind::ReadDeadLetters(offset), query);
-        let id = self.begin_read(key, read, ClientKey::default(), replicas, world);
+        let id = self.begin_read(key, read, ClientKey::DEAD_LETTERS, replicas, world);
         self.dead_letter_budget.reserve(client, id, bytes);
     }
 
@@ -232,6 +234,10 @@ impl SharePartitions {
             // An earlier dead letter has arrived meanwhile.
             return;
         }
+        if matches!(result, Err(ErrorCode::ThrottlingQuotaExceeded)) {
+            // Remote storage was not asked, so this is no failure.
+            return queue.back_off(world.now.mono_ms, world.now.mono_ms);
+        }
         // The log may have changed under the read, a repair may restore the records, or another leader has to copy them.
         let may_pass = matches!(result, Ok(_) | Err(ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower));
         let log = match result {
@@ -246,12 +252,24 @@ impl SharePartitions {
             _ => None,
         };
         let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
+        let has_warned = std::mem::take(&mut queue.has_warned);
         let originals = match log.filter(|log| !log.is_empty()) {
             Some(log) => Originals::Batches(log),
             None => {
                 queue.unreadable_since_ms = Some(since_ms).filter(|_| may_pass);
                 if may_pass && world.now.mono_ms - since_ms < READ_PATIENCE_MS {
                     return queue.back_off(since_ms, world.now.mono_ms);
+                }
+                queue.has_warned = true;
+                if !has_warned {
+                    let ((group, topic), partition) = (self.names(key), key.0.partition);
+                    tracing::warn!(
+                        group,
+                        topic,
+                        partition,
+                        offset = offset.0,
+                        "dead letters get only headers, because their originals cannot be read"
+                    );
                 }
                 // The next record may be intact.
                 Originals::Unavailable { end: offset + 1 }

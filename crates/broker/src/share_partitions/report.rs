@@ -47,7 +47,7 @@ fn record_range(offsets: OffsetRange, records: &InFlight, now_ms: i64) -> Option
 
 impl SharePartitions {
     /// Returns the names of the group and the topic.
-    fn names(&self, key: CacheKey) -> (String, String) {
+    pub(super) fn names(&self, key: CacheKey) -> (String, String) {
         (self.groups[&key.1].name.to_string(), self.partitions[&key].topic.clone())
     }
 

@@ -396,3 +396,20 @@ fn a_part_of_a_remote_batch_becomes_dead_letters() {
     cluster.share_fetch(&mut consumer, 1, &[(0, 1, REJECT)]);
     assert_eq!(cluster.dead_letter_offsets(), ["0", "1"]);
 }
+
+#[test]
+fn a_dead_letter_keeps_its_value_while_the_remote_fetch_quota_delays_it() {
+    let settings = format!("{}\nremote.log.manager.fetch.max.bytes.per.second=2", tiered::SETTINGS);
+    let (mut cluster, topic) = share_fetch::queue_with(3, &settings, 1, &tiered::TIERED);
+    cluster.produce(cluster.leader(topic), topic, &"x".repeat(150));
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 1);
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
+    cluster.run(75_000);
+    assert_eq!(cluster.dead_letter_sizes(), [], "the quota still delays the read");
+    cluster.run(30_000);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(150)]);
+}
