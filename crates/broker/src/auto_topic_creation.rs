@@ -200,13 +200,14 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
             (config.transaction_state_log_num_partitions, config.transaction_state_log_replication_factor, configs)
         }
         SHARE_STATE_TOPIC => {
-            let configs = vec![
+            let mut configs = vec![
                 ("cleanup.policy", "delete".to_owned()),
                 ("compression.type", "producer".to_owned()),
                 ("min.insync.replicas", config.share_coordinator_state_topic_min_isr.to_string()),
                 ("retention.ms", "-1".to_owned()),
                 ("segment.bytes", config.share_coordinator_state_topic_segment_bytes.to_string()),
             ];
+            configs.extend(no_size_limit(config));
             let factor = config.share_coordinator_state_topic_replication_factor;
             (config.share_coordinator_state_topic_num_partitions, factor, configs)
         }
@@ -218,9 +219,7 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
                 ("remote.storage.enable", "false".to_owned()),
                 ("retention.ms", topic.retention_ms.to_string()),
             ];
-            // A broker that runs Kafka would apply its `log.retention.bytes`.
-            let has_limit = TopicConfig::resolve(None, Default::default(), config).retention_bytes >= 0;
-            configs.extend(has_limit.then(|| ("retention.bytes", "-1".to_owned())));
+            configs.extend(no_size_limit(config));
             (topic.partitions, topic.replication_factor, configs)
         }
         _ => (
@@ -230,6 +229,12 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
         ),
     };
     new_topic(name, num_partitions, replication_factor, configs)
+}
+
+/// A broker that runs Kafka would apply its `log.retention.bytes` to an internal topic.
+fn no_size_limit(config: &NodeConfig) -> Option<(&'static str, String)> {
+    let has_limit = TopicConfig::resolve(None, Default::default(), config).retention_bytes >= 0;
+    has_limit.then(|| ("retention.bytes", "-1".to_owned()))
 }
 
 fn new_topic(

@@ -1,5 +1,6 @@
 //! Converts the configuration into the settings of the lower layers: logs, partitions and produce validation.
 
+use coordinator::share_state::SHARE_STATE_TOPIC;
 use metadata::config::{CompressionType, DynamicConfigs, NodeConfig, TimestampType, TopicConfig};
 use metadata::{ConfigResource, MetadataImage};
 use protocol::records::{Compression, Rules};
@@ -22,8 +23,9 @@ pub(crate) fn topic_config(image: &MetadataImage, node: &NodeConfig, topic: &str
     let mut config = TopicConfig::resolve(own, dynamic_configs(image, node), node);
     config.remote_storage_enable &= !metadata::is_system_topic(topic);
     config.cleanup_policy.compact &= topic != metadata::REMOTE_METADATA_TOPIC;
-    // DIFFERS: Kafka lets the brokers' default retention delete the index of remote storage. Here only the topic's own settings do.
-    if topic == metadata::REMOTE_METADATA_TOPIC {
+    // DIFFERS: Kafka lets the brokers' default retention delete the index of remote storage and the state of share groups. Here only
+    // those topics' own settings do.
+    if [metadata::REMOTE_METADATA_TOPIC, SHARE_STATE_TOPIC].contains(&topic) {
         for (key, limit) in
             [("retention.bytes", &mut config.retention_bytes), ("retention.ms", &mut config.retention_ms)]
         {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
 use protocol::error::ErrorCode;
-use protocol::records::{BatchHeader, HEADER_LEN};
+use protocol::records::{BatchHeader, Compression, HEADER_LEN};
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{Isolation, Partition, ReadRequest};
 use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
@@ -191,8 +191,10 @@ fn read_latest(
     let end = wanted.end.min(partition.readable_end(isolation));
     let (mut batches, mut total) = (Vec::new(), 0);
     for batch in partition.log().cached_batches(wanted.start).take_while(|batch| batch.base_offset < end) {
-        // Only its header tells an emptied batch from a message of the old formats.
-        if (total > 0 && total + batch.bytes > bytes_max) || batch.bytes as usize == HEADER_LEN {
+        // Only its header tells an emptied batch, or one behind a gap, from a message of the old formats.
+        let expected = batches.last().map_or(wanted.start, |last: &LogBatch| last.offsets.end);
+        let needs_header = batch.bytes as usize == HEADER_LEN || batch.base_offset > expected;
+        if (total > 0 && total + batch.bytes > bytes_max) || needs_header {
             break;
         }
         total += batch.bytes;
@@ -235,6 +237,7 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
             && latest.is_some_and(|(_, marker)| header.base_offset < *marker)
     };
     let (mut at, end) = (records.plan.at as u32, records.plan.at as u32 + records.plan.len);
+    let mut previous_end = records.offset;
     // DIFFERS: Kafka delivers the offsets that compaction has removed from a batch, even without any record, and its clients then stall.
     // Zwirn begins a delivery at a record, with the exceptions in docs/groups.md.
     let batches = std::mem::take(&mut records.headers).into_iter().flat_map(|(header, runs)| {
@@ -243,7 +246,11 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
         let (start, bytes, is_aborted) = (at, header.size() as u32, is_empty || is_aborted(&header));
         at += bytes;
         let last = header.last_offset()..header.next_offset();
-        let whole = runs.is_none().then_some(header.base_offset..last.end);
+        // The header of a compressed message of the old formats has only its last offset.
+        let is_wrapper = header.is_old() && header.compression() != Ok(Compression::None);
+        let first = if is_wrapper { previous_end.min(last.start) } else { header.base_offset };
+        previous_end = last.end;
+        let whole = runs.is_none().then_some(first..last.end);
         // A removed last offset is passed like an aborted record. Otherwise the next read would return this batch again.
         let lacks_end = runs.as_ref().is_some_and(|runs| runs.last().is_none_or(|run| run.end < last.end));
         let runs = whole.into_iter().chain(runs.into_iter().flatten()).map(move |run| (run, is_aborted));

@@ -1,5 +1,7 @@
 //! Share groups deliver every record: to slow and throttled consumers, from quiet partitions, and after a reset.
 
+use std::path::PathBuf;
+
 use protocol::PartitionKey;
 use protocol::enums::config_resource_type::GROUP;
 
@@ -271,4 +273,38 @@ fn an_offset_that_cannot_be_read_is_an_error_and_not_missing() {
     let bytes = cluster.answers.get_mut(&conn).and_then(VecDeque::pop_front).expect("it is answered");
     let (_, response) = decode_response::<DescribeShareGroupOffsetsRequest<'_>>(&bytes, 0).expect("decodes");
     assert_eq!(response.groups[0].topics[0].partitions[0].error_code, ErrorCode::CoordinatorNotAvailable as i16);
+}
+
+/// Apache Kafka has written the offsets 100 to 139 in format 1, and most of them in compressed messages.
+#[test]
+fn every_record_of_a_compressed_old_message_is_delivered() {
+    let (mut cluster, topic) = queue(1, 0, &[("retention.ms", "-1")]);
+    cluster.restart_changed(&[1], |_, disk| {
+        let is_log = |path: &PathBuf| path.starts_with("/data/t-0") && !path.ends_with("partition.metadata");
+        disk.paths().into_iter().filter(is_log).for_each(|path| _ = disk.remove_file(&path));
+        disk.put("/data/t-0/00000000000000000100.log", include_bytes!("../../../protocol/tests/golden/old-1.log"));
+    });
+    cluster.run_until_ready();
+    let (mut consumer, mut offsets) = (cluster.share_consumer("a", topic), Vec::new());
+    for _ in 0..40 {
+        let acquired = cluster.share_fetch(&mut consumer, 1, &[]).acquired;
+        offsets.extend(acquired.into_iter().flat_map(|(first, last, _)| first..=last));
+        if offsets.last() == Some(&139) {
+            break;
+        }
+    }
+    assert_eq!(offsets, Vec::from_iter(100..140));
+}
+
+#[test]
+fn the_default_size_retention_does_not_delete_the_share_state() {
+    let (mut cluster, topic) = queue(1, 2, &[("retention.bytes", "-1")]);
+    let settings =
+        format!("{SETTINGS}log.retention.bytes=0\nlog.retention.check.interval.ms=500\nlog.initial.task.delay.ms=0");
+    for _ in 0..2 {
+        cluster.restart_with(&settings, |_| {});
+        cluster.run(3_000);
+    }
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(0, 1, 1)]);
 }
