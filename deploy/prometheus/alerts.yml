@@ -242,6 +242,14 @@ groups:
           summary: Groups or transactions wait for a topic that cannot be created
           action: /readyz of {{ $labels.instance }} gives the reason. Usually there are fewer brokers than offsets.topic.replication.factor.
 
+      - alert: KafkaGroupsUnmonitored
+        expr: zwirn_groups_unmonitored > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports no lag for {{ $value }} groups, because it coordinates too many offsets"
+          action: Delete the groups that nobody uses, or lower offsets.retention.minutes.
+
       - alert: KafkaCertificateEnds
         expr: zwirn_tls_certificate_not_after_seconds - time() < 14 * 86400
         labels: {severity: warning}

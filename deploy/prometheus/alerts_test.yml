@@ -13,6 +13,8 @@ tests:
         values: 0.9x10 0.05x10
       - series: zwirn_internal_topics_missing{instance="a"}
         values: 0x10 1x10
+      - series: zwirn_groups_unmonitored{instance="a"}
+        values: 0x10 1x10
       - series: kafka_controller_kafkacontroller_activecontrollercount{instance="a"}
         values: 1x20
       - series: zwirn_tls_certificate_not_after_seconds{instance="a"}
@@ -66,6 +68,7 @@ tests:
           - {labels: '{alertname="KafkaLogDirectoryOffline"}', value: 1}
           - {labels: '{alertname="KafkaNodeBusy"}', value: 1}
           - {labels: '{alertname="KafkaInternalTopicMissing"}', value: 1}
+          - {labels: '{alertname="KafkaGroupsUnmonitored"}', value: 1}
           - {labels: '{alertname="KafkaCertificateEnds"}', value: 1}
           - {labels: '{alertname="KafkaRemoteCopiesStuck"}', value: 1}
           - {labels: '{alertname="KafkaRemoteRecordsUnreadable"}', value: 1}

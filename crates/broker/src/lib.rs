@@ -49,8 +49,8 @@ pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError, che
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{
-    BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, JobCounts,
-    LatencySample, LedSegments, NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues,
+    BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupCounts, GroupStatus, HealthStatus,
+    JobCounts, LatencySample, LedSegments, NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues,
     RemoteTraffic, ScrubStatus, ShareCoordinatorStatus, ShareGroupMetrics, SharePartitionStatus, ShareStatus,
     TieredTopicStatus, TieringStatus, TopicOffsets, Waiting,
 };

@@ -146,8 +146,7 @@ mod tests {
         let mut history = LoadHistory::default();
         for end in [None, Some(15), None, Some(30)] {
             let topic = TopicOffsets { topic: "t".into(), partitions: vec![(0, 10, end), (1, 0, Some(1))] };
-            let group =
-                GroupStatus { group: "g".into(), kind: "classic", state: "Empty", members: 0, topics: vec![topic] };
+            let group = GroupStatus { group: "g".into(), members: 0, topics: vec![topic] };
             history.add_sample(&Traffic::default(), Vec::new(), vec![group], 0);
         }
         assert_eq!(history.lags().next().unwrap().1, &[6, 6, 21]);

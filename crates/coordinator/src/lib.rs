@@ -41,7 +41,7 @@ pub use footprint::Footprint;
 pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
 pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};
-pub use shard::{GroupListing, GroupShard};
+pub use shard::{GroupListing, GroupShard, GroupSummary};
 pub use share::{
     LoadGuard, SHARE, SHARE_LOAD_MAX, ShareHeartbeat, ShareLoad, StateOperation, refuse_invalid_share_heartbeat,
 };

@@ -111,8 +111,7 @@ impl Coordinators {
         let groups = self.serving_groups().flat_map(|shard| shard.summaries().map(move |summary| (shard, summary)));
         let topics = BTreeSet::from_iter(query.topics.iter().map(String::as_str));
         let has_topic = |topic: &str| topics.is_empty() || topics.contains(topic);
-        let groups =
-            groups.filter(|(_, group)| group.members > 0 || group.offsets().any(|(topic, ..)| has_topic(topic)));
+        let groups = groups.filter(|(_, group)| group.members > 0 || group.topics().any(has_topic));
         let mut groups: Vec<_> = groups.collect();
         groups.sort_by_key(|(_, group)| group.members == 0);
         let is_wanted = |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if has_topic(topic));

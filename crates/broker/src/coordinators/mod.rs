@@ -14,6 +14,7 @@ mod load;
 mod marker_windows;
 mod markers;
 mod memory;
+mod monitoring;
 mod offset_changes;
 mod outcome;
 mod producer_ids;

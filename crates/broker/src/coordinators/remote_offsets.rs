@@ -54,9 +54,9 @@ impl Coordinators {
         }
         self.remote_offsets.due_ms = world.now.mono_ms + PERIOD_MS;
         let mut remote = BTreeSet::new();
-        for (topic, partition) in self.serving_groups().flat_map(|shard| shard.committed()) {
-            let key = world.image.partition_key(topic, partition);
-            remote.extend(key.filter(|key| replicas.end_of(*key).is_none()));
+        for group in self.monitored_groups() {
+            let keys = group.offsets().filter_map(|(topic, partition, _)| world.image.partition_key(topic, partition));
+            remote.extend(keys.filter(|key| replicas.end_of(*key).is_none()).take(PARTITIONS_MAX));
             if remote.len() >= PARTITIONS_MAX {
                 break;
             }

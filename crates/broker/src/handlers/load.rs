@@ -114,7 +114,7 @@ fn gaps(call: &Call<'_>, coordinators: &Coordinators) -> Gaps {
         for summary in shard.summaries() {
             if !may_describe(ResourceType::Group, summary.group) {
                 gaps.has_hidden_groups |= !lists_all;
-            } else if summary.offsets().any(|(topic, ..)| hidden.contains(topic))
+            } else if summary.topics().any(|topic| hidden.contains(topic))
                 || shard.share_partitions(summary.group).iter().any(|(id, _)| is_hidden(id))
             {
                 gaps.groups_with_hidden_topics.insert(summary.group.to_owned());

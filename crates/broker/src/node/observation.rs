@@ -12,7 +12,8 @@ use crate::limits::{MemoryBudget, MemoryShare};
 use crate::links::{Outgoing, Purpose};
 use crate::loggers::{Loggers, PartLevel};
 use crate::status::{
-    BrokerStatus, ClusterStatus, GroupStatus, NodeStatus, QuorumStatus, ShareCoordinatorStatus, TopicOffsets,
+    BrokerStatus, ClusterStatus, GroupCounts, GroupStatus, NodeStatus, QuorumStatus, ShareCoordinatorStatus,
+    TopicOffsets,
 };
 
 impl Node {
@@ -95,34 +96,33 @@ impl Node {
         }
     }
 
-    /// The groups that this broker coordinates, except those in partitions that are still loading.
+    /// The groups that this broker coordinates, except those in partitions that are still loading and those beyond the limit of
+    /// monitored offsets.
     pub fn group_status(&self) -> Vec<GroupStatus> {
         let mut groups = Vec::new();
-        for shard in self.coordinators.serving_groups() {
-            for one in shard.summaries() {
-                let mut topics: Vec<TopicOffsets> = Vec::new();
-                let mut id = None;
-                for (topic, partition, offset) in one.offsets() {
-                    if topics.last().is_none_or(|last| last.topic != topic) {
-                        id = self.image.topic_ids.get(topic).copied();
-                        topics.push(TopicOffsets { topic: topic.to_owned(), partitions: Vec::new() });
-                    }
-                    let end = id.and_then(|id| {
-                        let key = PartitionKey::new(id, partition);
-                        self.replicas.end_of(key).or_else(|| self.coordinators.remote_end_offset(key))
-                    });
-                    topics.last_mut().expect("pushed above").partitions.push((partition, offset, end.map(|end| end.0)));
+        for one in self.coordinators.monitored_groups() {
+            let mut topics: Vec<TopicOffsets> = Vec::new();
+            let mut id = None;
+            for (topic, partition, offset) in one.offsets() {
+                if topics.last().is_none_or(|last| last.topic != topic) {
+                    id = self.image.topic_ids.get(topic).copied();
+                    topics.push(TopicOffsets { topic: topic.to_owned(), partitions: Vec::new() });
                 }
-                groups.push(GroupStatus {
-                    group: one.group.to_owned(),
-                    kind: one.kind,
-                    state: one.state,
-                    members: one.members,
-                    topics,
+                let end = id.and_then(|id| {
+                    let key = PartitionKey::new(id, partition);
+                    self.replicas.end_of(key).or_else(|| self.coordinators.remote_end_offset(key))
                 });
+                topics.last_mut().expect("pushed above").partitions.push((partition, offset, end.map(|end| end.0)));
             }
+            let group = one.group.to_owned();
+            groups.push(GroupStatus { group, members: one.members, topics });
         }
         groups
+    }
+
+    /// Unlike [`Node::group_status`], the counts have no limit.
+    pub fn group_counts(&self) -> GroupCounts {
+        self.coordinators.group_counts()
     }
 
     pub fn share_coordinator_status(&self) -> ShareCoordinatorStatus {

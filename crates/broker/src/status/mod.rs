@@ -268,11 +268,22 @@ pub struct LatencySample {
 #[derive(Clone, Debug)]
 pub struct GroupStatus {
     pub group: String,
-    /// The group type, such as `consumer`.
-    pub kind: &'static str,
-    pub state: &'static str,
     pub members: usize,
     pub topics: Vec<TopicOffsets>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct GroupCounts {
+    /// The kind is the group type, such as `consumer`.
+    pub by_kind_and_state: BTreeMap<(&'static str, &'static str), usize>,
+    pub offsets: usize,
+}
+
+impl GroupCounts {
+    pub fn count(&self, is_counted: impl Fn(&'static str, &'static str) -> bool) -> usize {
+        let counted = self.by_kind_and_state.iter().filter(|((kind, state), _)| is_counted(kind, state));
+        counted.map(|(_, count)| count).sum()
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -682,3 +682,22 @@ fn a_string_that_outgrows_its_record_stops_no_node() {
     cluster.run(100);
     assert_eq!(cluster.close_reasons.as_ref().map(Vec::len), Some(1));
 }
+
+#[test]
+fn the_lag_metrics_cover_a_limited_number_of_offsets_and_the_counts_cover_all() {
+    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, "zwirn.memory.max.bytes=4000000000");
+    cluster.run_until_ready();
+    cluster.create_topic(1, "__consumer_offsets", 1, 1);
+    cluster.create_topic(1, "t", 1_000, 1);
+    let partition = |partition_index| OffsetCommitRequestPartition { partition_index, ..Default::default() };
+    let partitions = (0..1_000).map(partition).collect();
+    let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }];
+    let mut request = OffsetCommitRequest { topics, ..Default::default() };
+    for group in 0..205 {
+        request.group_id = group.to_string().into();
+        cluster.ask(1, ApiKey::OffsetCommit, 8, &request);
+    }
+    let node = cluster.node(1).unwrap();
+    let counts = node.group_counts();
+    assert_eq!((node.group_status().len(), counts.count(|_, _| true), counts.offsets), (200, 205, 205_000));
+}

@@ -45,8 +45,12 @@ impl OffsetStore {
         self.committed.get(group).into_iter().flat_map(Offsets::commits)
     }
 
-    pub fn partitions(&self) -> impl Iterator<Item = (&str, i32)> {
-        self.committed.values().flat_map(Offsets::iter).map(|(topic, partition, _)| (topic, partition))
+    pub fn topics_of(&self, group: &str) -> impl Iterator<Item = &str> + use<'_> {
+        self.committed.get(group).into_iter().flat_map(Offsets::topics)
+    }
+
+    pub fn count(&self) -> usize {
+        self.committed.values().map(Offsets::count).sum()
     }
 
     /// Returns the groups that have committed or pending offsets.

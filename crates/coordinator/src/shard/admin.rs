@@ -34,6 +34,11 @@ impl GroupSummary<'_> {
     pub fn offsets(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         self.offsets.of_group(self.group).map(|(topic, partition, committed)| (topic, partition, committed.offset))
     }
+
+    /// Returns the topics with committed offsets.
+    pub fn topics(&self) -> impl Iterator<Item = &str> {
+        self.offsets.topics_of(self.group)
+    }
 }
 
 impl GroupShard {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
-pub use self::admin::GroupListing;
+pub use self::admin::{GroupListing, GroupSummary};
 use self::deleted_topics::TopicSweep;
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;

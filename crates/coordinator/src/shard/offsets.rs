@@ -54,9 +54,9 @@ impl GroupShard {
         self.offsets.of_group(group)
     }
 
-    /// Returns the topic and partition of every offset of every group.
-    pub fn committed(&self) -> impl Iterator<Item = (&str, i32)> {
-        self.offsets.partitions()
+    /// The number of committed offsets of all groups.
+    pub fn offset_count(&self) -> usize {
+        self.offsets.count()
     }
 
     /// Whether an open transaction may still change this offset.

@@ -28,7 +28,7 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
     h.write_offset(300, first);
     h.shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), first)]));
     h.settle();
-    assert!((100..300).contains(&h.shard.committed().count()));
+    assert!((100..300).contains(&h.shard.offset_count()));
     h.write_offset(0, second);
     h.shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), second)]));
     // This write is not committed when the pass reaches its group.
@@ -38,7 +38,7 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
         crate::Shard::tick(&mut h.shard, &h.cluster, h.now);
     }
     h.settle();
-    assert_eq!(h.shard.committed().count(), 1);
+    assert_eq!(h.shard.offset_count(), 1);
     assert_eq!(h.shard.offset("g299", "t", 0).map(|offset| offset.topic_id), Some(third));
 }
 

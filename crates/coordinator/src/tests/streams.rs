@@ -232,7 +232,7 @@ fn offsets_of_the_topology_expire_only_with_the_empty_group() {
         b.settle();
     }
     b.advance(b.config.retention_ms);
-    assert_eq!(b.shard.committed().collect::<Vec<_>>(), [("in", 0)]);
+    assert!(b.shard.offset_count() == 1 && b.shard.offset("g", "in", 0).is_some());
     b.advance(2 * b.config.retention_ms);
     b.fail_over();
     assert!(b.shard.list().is_empty());

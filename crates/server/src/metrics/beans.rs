@@ -114,20 +114,19 @@ impl<'a> Rows<'a> {
     }
 
     fn groups(&mut self, facts: &'a Facts, states: &[&str]) {
-        let groups = || facts.groups.iter().filter(|group| states.is_empty() || states.contains(&group.state));
-        self.broker(facts, |_| groups().count());
+        self.broker(facts, |_| facts.group_counts.count(|_, state| states.is_empty() || states.contains(&state)));
     }
 
-    /// Counts the groups for each value of a label.
+    /// Counts the groups for each value of a label. `value_of` gets a group's kind and state.
     fn groups_by(
         &mut self,
         facts: &'a Facts,
         label: &'static str,
         values: &[&'static str],
-        value_of: fn(&broker::GroupStatus) -> Option<&'static str>,
+        value_of: fn(&'static str, &'static str) -> Option<&'static str>,
     ) {
         for value in values.iter().filter(|_| facts.node.broker.is_some()) {
-            let count = facts.groups.iter().filter(|group| value_of(group) == Some(value)).count();
+            let count = facts.group_counts.count(|kind, state| value_of(kind, state) == Some(value));
             self.with(vec![(label, (*value).into())], count);
         }
     }
@@ -223,9 +222,9 @@ pub const BEANS: &[Bean] = beans! {
     "server" "raft-channel-metrics" "response-total" Sensor "Responses from other members of the metadata quorum." |f, out| out.one(f.node.quorum.channel.responses);
     "server" "raft-channel-metrics" "outgoing-byte-total" Sensor "Bytes of requests to other members of the metadata quorum." |f, out| out.one(f.node.quorum.channel.bytes_out);
     "server" "raft-channel-metrics" "incoming-byte-total" Sensor "Bytes of responses from other members of the metadata quorum." |f, out| out.one(f.node.quorum.channel.bytes_in);
-    "server" "group-coordinator-metrics" "group-count" Sensor "Groups that this broker coordinates, by protocol." |f, out| out.groups_by(f, "protocol", &["classic", "consumer", "share", "streams"], |group| Some(group.kind));
-    "server" "group-coordinator-metrics" "share-group-count" Sensor "Share groups that this broker coordinates, by state." |f, out| out.groups_by(f, "state", &["Empty", "Stable", "Dead"], |group| (group.kind == "share").then_some(group.state));
-    "server" "group-coordinator-metrics" "streams-group-count" Sensor "Streams groups that this broker coordinates, by state." |f, out| out.groups_by(f, "state", &["Empty", "NotReady", "Assigning", "Reconciling", "Stable", "Dead"], |group| (group.kind == "streams").then_some(group.state));
+    "server" "group-coordinator-metrics" "group-count" Sensor "Groups that this broker coordinates, by protocol." |f, out| out.groups_by(f, "protocol", &["classic", "consumer", "share", "streams"], |kind, _| Some(kind));
+    "server" "group-coordinator-metrics" "share-group-count" Sensor "Share groups that this broker coordinates, by state." |f, out| out.groups_by(f, "state", &["Empty", "Stable", "Dead"], |kind, state| (kind == "share").then_some(state));
+    "server" "group-coordinator-metrics" "streams-group-count" Sensor "Streams groups that this broker coordinates, by state." |f, out| out.groups_by(f, "state", &["Empty", "NotReady", "Assigning", "Reconciling", "Stable", "Dead"], |kind, state| (kind == "streams").then_some(state));
     "server" "group-coordinator-metrics" "share-group-rebalance-count" Sensor "Group epochs that heartbeats of share groups have bumped." |f, out| out.broker(f, |_| f.share_coordinator.rebalances as usize);
     "server" "share-coordinator-metrics" "write-total" Sensor "Writes of a share partition's state that this share coordinator has received." |f, out| out.broker(f, |_| f.share_coordinator.writes as usize);
     "server" "share-coordinator-metrics" "write-latency-avg" Sensor "Average ms until such a write is committed; NaN without recent writes." |f, out| f.node.broker.iter().for_each(|_| out.average(f.share_coordinator.write_latency));
@@ -334,7 +333,7 @@ pub const BEANS: &[Bean] = beans! {
     "coordinator.group" "GroupMetadataManager" "NumGroupsEmpty" Gauge "Groups without members." |f, out| out.groups(f, &["Empty"]);
     "coordinator.group" "GroupMetadataManager" "NumGroupsPreparingRebalance" Gauge "Groups in the state PreparingRebalance or Assigning." |f, out| out.groups(f, &["PreparingRebalance", "Assigning"]);
     "coordinator.group" "GroupMetadataManager" "NumGroupsCompletingRebalance" Gauge "Groups in the state CompletingRebalance or Reconciling." |f, out| out.groups(f, &["CompletingRebalance", "Reconciling"]);
-    "coordinator.group" "GroupMetadataManager" "NumOffsets" Gauge "Committed offsets of the groups that this broker coordinates." |f, out| out.broker(f, |_| f.groups.iter().flat_map(|group| &group.topics).map(|topic| topic.partitions.len()).sum());
+    "coordinator.group" "GroupMetadataManager" "NumOffsets" Gauge "Committed offsets of the groups that this broker coordinates." |f, out| out.broker(f, |_| f.group_counts.offsets);
 };
 
 /// The metrics of Kafka's dashboards that Zwirn does not have, and their replacements.

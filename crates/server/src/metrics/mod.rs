@@ -154,6 +154,7 @@ pub struct Facts {
     /// Only a controller has this.
     pub cluster: Option<ClusterStatus>,
     pub groups: Vec<GroupStatus>,
+    pub group_counts: broker::GroupCounts,
     pub share_coordinator: broker::ShareCoordinatorStatus,
     pub metrics: Metrics,
     pub listeners: Vec<ListenerFacts>,

@@ -16,6 +16,8 @@ pub fn write(page: &mut Page, facts: &Facts) {
     page.gauge(name, "Last offset of the metadata log that this node has applied.", status.metadata_offset);
     if let Some(broker) = &status.broker {
         self::broker(page, broker);
+        let help = "Groups without lag metrics, because this broker coordinates too many offsets.";
+        page.gauge("zwirn_groups_unmonitored", help, facts.group_counts.count(|_, _| true) - facts.groups.len());
     }
     super::mirrors::write(page, &status.mirrors);
     super::health::write(page, &status.health);

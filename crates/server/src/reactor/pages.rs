@@ -138,6 +138,7 @@ impl Pages {
             log_ins: cx.node.log_ins().clone(),
             cluster: cx.node.config().roles.controller.then(|| cx.node.cluster_status()),
             groups: cx.node.group_status(),
+            group_counts: cx.node.group_counts(),
             share_coordinator: cx.node.share_coordinator_status(),
             metrics: cx.metrics.clone(),
             listeners: listeners.collect(),
