@@ -208,8 +208,9 @@ impl ColdRead {
                             raised_at = Some(header.base_offset);
                             return false;
                         }
-                        let is_thinned = self.with_runs && header.records_count <= header.last_offset_delta;
-                        let runs = is_thinned.then(|| remaining_runs(bytes, &mut scratch, &mut bytes_left));
+                        let hides_offsets = header.records_count <= header.last_offset_delta || header.is_wrapper();
+                        let runs = (self.with_runs && hides_offsets)
+                            .then(|| remaining_runs(bytes, &mut scratch, &mut bytes_left));
                         // The next read begins with this batch, and has all its bytes for it.
                         if runs == Some(None) && !headers.is_empty() {
                             return false;
@@ -264,12 +265,13 @@ impl ColdRead {
     }
 }
 
-/// Returns the runs of offsets that a thinned batch still has, or `None` if its records are malformed or exceed `bytes_left`.
+/// Returns the runs of offsets that a thinned batch or a wrapper has, or `None` if its records are malformed or exceed `bytes_left`.
 fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -> Option<Vec<Range<Offset>>> {
     let (batch, mut runs) = (Batch::parse(bytes).ok()?, Vec::<Range<Offset>>::new());
     let mut left = std::mem::take(bytes_left);
+    let first = if batch.header.is_wrapper() { Offset::ZERO } else { batch.header.base_offset };
     for record in batch.records_up_to(left, scratch).ok()? {
-        let (record, first_free) = (record.ok()?, runs.last().map_or(batch.header.base_offset, |run| run.end));
+        let (record, first_free) = (record.ok()?, runs.last().map_or(first, |run| run.end));
         let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
         let parts = [record.key, record.value].into_iter().chain(headers);
         left = left.checked_sub(RECORD_BYTES + parts.map(|part| part.map_or(0, <[u8]>::len) + 2).sum::<usize>())?;

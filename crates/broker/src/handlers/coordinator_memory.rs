@@ -25,13 +25,6 @@ pub(crate) fn check(
 ) -> Result<Option<Reply>, DecodeError> {
     let (client, limit) = (call.cx.client_key(), MemoryBudget::of(call.world.config).coordinators());
     coordinators.set_caller(client);
-    if call.cx.reply.key == ApiKey::TxnOffsetCommit
-        && let Some(limit) = reached_pending_limit(call, coordinators)
-    {
-        // Clients retry after this error, and their other transactions end meanwhile.
-        gateway.report_refusal(call.cx, limit, call.world.now);
-        return call.refuse_raw(body, ErrorCode::CoordinatorLoadInProgress, None).map(Some);
-    }
     if coordinators.has_memory_for(client, Growth::Adds, limit) {
         return Ok(None);
     }
@@ -47,16 +40,6 @@ pub(crate) fn check(
     };
     gateway.report_refusal(call.cx, Limit::Coordinators(limit), call.world.now);
     call.refuse_raw(body, code, Some(&Limit::Coordinators(limit).to_string())).map(Some)
-}
-
-/// A marker applies all offsets of its transaction in one step, and a client can end all its transactions at once.
-// DIFFERS: Kafka accepts any number of offsets in open transactions. Zwirn delays a client that has 20,000 more than the cluster has partitions.
-fn reached_pending_limit(call: &Call<'_>, coordinators: &Coordinators) -> Option<Limit> {
-    let client = call.cx.client_key().number();
-    let count: usize = coordinators.serving_groups().map(|shard| shard.pending_offsets_of(client)).sum();
-    let base = call.world.config.zwirn_request_max_elements.unsigned_abs() as usize;
-    let max = (count >= base).then(|| base + call.world.image.partition_count())?;
-    (count >= max).then_some(Limit::PendingOffsets(max))
 }
 
 /// The epoch is 0 for a request that joins.

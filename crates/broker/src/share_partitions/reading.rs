@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
 use protocol::error::ErrorCode;
-use protocol::records::{BatchHeader, Compression, HEADER_LEN};
+use protocol::records::{BatchHeader, HEADER_LEN};
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{Isolation, Partition, ReadRequest};
 use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
@@ -246,14 +246,14 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
         let (start, bytes, is_aborted) = (at, header.size() as u32, is_empty || is_aborted(&header));
         at += bytes;
         let last = header.last_offset()..header.next_offset();
-        // The header of a compressed message of the old formats has only its last offset.
-        let is_wrapper = header.is_old() && header.compression() != Ok(Compression::None);
-        let first = if is_wrapper { previous_end.min(last.start) } else { header.base_offset };
+        // Without its runs, a wrapper may have every offset since the previous batch.
+        let first = if header.is_wrapper() { previous_end.min(last.start) } else { header.base_offset };
         previous_end = last.end;
         let whole = runs.is_none().then_some(first..last.end);
         // A removed last offset is passed like an aborted record. Otherwise the next read would return this batch again.
         let lacks_end = runs.as_ref().is_some_and(|runs| runs.last().is_none_or(|run| run.end < last.end));
-        let runs = whole.into_iter().chain(runs.into_iter().flatten()).map(move |run| (run, is_aborted));
+        let runs = whole.into_iter().chain(runs.into_iter().flatten()).filter(move |run| run.end > first);
+        let runs = runs.map(move |run| (run.start.max(first)..run.end, is_aborted));
         let runs = runs.chain(lacks_end.then_some((last, true)));
         runs.map(move |(run, is_aborted)| LogBatch {
             offsets: OffsetRange::new(run.start, run.end),

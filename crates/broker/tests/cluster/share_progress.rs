@@ -275,25 +275,29 @@ fn an_offset_that_cannot_be_read_is_an_error_and_not_missing() {
     assert_eq!(response.groups[0].topics[0].partitions[0].error_code, ErrorCode::CoordinatorNotAvailable as i16);
 }
 
-/// Apache Kafka has written the offsets 100 to 139 in format 1, and most of them in compressed messages.
+/// Apache Kafka has written the offsets 100 to 139 in format 1. The segment has only the compressed messages, and gaps before them.
 #[test]
-fn every_record_of_a_compressed_old_message_is_delivered() {
+fn exactly_the_records_of_compressed_old_messages_are_delivered() {
+    let written = Batches::new(include_bytes!("../../../protocol/tests/golden/old-1.log")).flatten();
+    let (mut log, mut expected) = (Vec::new(), Vec::new());
+    for wrapper in written.filter(|batch| batch.header.is_wrapper()) {
+        log.extend_from_slice(wrapper.bytes);
+        expected.extend(wrapper.records(&mut Scratch::default()).unwrap().map(|record| record.unwrap().offset.0));
+    }
     let (mut cluster, topic) = queue(1, 0, &[("retention.ms", "-1")]);
     cluster.restart_changed(&[1], |_, disk| {
         let is_log = |path: &PathBuf| path.starts_with("/data/t-0") && !path.ends_with("partition.metadata");
         disk.paths().into_iter().filter(is_log).for_each(|path| _ = disk.remove_file(&path));
-        disk.put("/data/t-0/00000000000000000100.log", include_bytes!("../../../protocol/tests/golden/old-1.log"));
+        disk.put("/data/t-0/00000000000000000000.log", &log);
     });
     cluster.run_until_ready();
     let (mut consumer, mut offsets) = (cluster.share_consumer("a", topic), Vec::new());
-    for _ in 0..40 {
+    while offsets.last() != expected.last() {
         let acquired = cluster.share_fetch(&mut consumer, 1, &[]).acquired;
+        assert_ne!(acquired, []);
         offsets.extend(acquired.into_iter().flat_map(|(first, last, _)| first..=last));
-        if offsets.last() == Some(&139) {
-            break;
-        }
     }
-    assert_eq!(offsets, Vec::from_iter(100..140));
+    assert!(expected.len() > 10 && offsets == expected, "{offsets:?}");
 }
 
 #[test]

@@ -6,36 +6,25 @@ use super::{CommittedOffset, TopicPartition};
 use crate::footprint::of_map;
 use crate::machine::Ticket;
 
-/// Invariant: `by_producer` indexes exactly the entries of `by_group`, `counts` counts them, and no inner collection is empty.
+/// Invariant: `by_producer` indexes exactly the entries of `by_group`, and no inner collection is empty.
 #[derive(Default)]
 pub(super) struct PendingOffsets {
     /// Each group's offsets by partition and producer id, in the order of their writes. The last one counts, but the log may still
     /// refuse it.
     by_group: BTreeMap<String, BTreeMap<(TopicPartition, i64), Vec<CommittedOffset>>>,
-    by_producer: BTreeMap<i64, ProducerOffsets>,
-    /// The number of entries for each [`ProducerOffsets::sender`].
-    counts: BTreeMap<u64, usize>,
-}
-
-struct ProducerOffsets {
-    /// The client that has committed the first of them.
-    sender: u64,
-    groups: BTreeMap<String, BTreeSet<TopicPartition>>,
+    by_producer: BTreeMap<i64, BTreeMap<String, BTreeSet<TopicPartition>>>,
 }
 
 impl PendingOffsets {
     pub fn put(
         &mut self,
-        (sender, producer_id): (u64, i64),
+        producer_id: i64,
         group: &str,
         key: TopicPartition,
         offset: CommittedOffset,
         is_committed: impl Fn(Ticket) -> bool,
     ) {
-        let own = self.by_producer.entry(producer_id).or_insert(ProducerOffsets { sender, groups: BTreeMap::new() });
-        if own.groups.entry(group.to_owned()).or_default().insert(key.clone()) {
-            *self.counts.entry(own.sender).or_default() += 1;
-        }
+        self.by_producer.entry(producer_id).or_default().entry(group.to_owned()).or_default().insert(key.clone());
         let versions = self
             .by_group
             .entry(group.to_owned())
@@ -65,9 +54,7 @@ impl PendingOffsets {
         if offsets.is_empty() {
             self.by_group.remove(group);
         }
-        let ProducerOffsets { sender, groups } = self.by_producer.get_mut(&entry.1).expect("the index has every entry");
-        let rest = self.counts.remove(sender).expect("every entry is counted") - 1;
-        self.counts.extend((rest > 0).then_some((*sender, rest)));
+        let groups = self.by_producer.get_mut(&entry.1).expect("the index has every entry");
         if groups.get_mut(group).is_some_and(|keys| keys.remove(&entry.0) && keys.is_empty()) {
             groups.remove(group);
         }
@@ -79,7 +66,7 @@ impl PendingOffsets {
 
     /// Removes the offsets of a write that the log refused.
     pub fn withdraw(&mut self, producer_id: i64, group: &str, written: Ticket) {
-        let keys = self.by_producer.get(&producer_id).and_then(|own| own.groups.get(group));
+        let keys = self.by_producer.get(&producer_id).and_then(|groups| groups.get(group));
         for key in keys.cloned().unwrap_or_default() {
             self.remove_if(group, &(key, producer_id), |ticket| ticket == written);
         }
@@ -127,10 +114,6 @@ impl PendingOffsets {
         of_map(offsets) + self.of_group(group).map(of_entry).sum::<usize>()
     }
 
-    pub fn count_of(&self, sender: u64) -> usize {
-        self.counts.get(&sender).copied().unwrap_or(0)
-    }
-
     pub fn has_group(&self, group: &str) -> bool {
         self.by_group.contains_key(group)
     }
@@ -142,7 +125,7 @@ impl PendingOffsets {
     /// Removes and returns the producer's offsets that were written before `before`.
     pub fn take(&mut self, producer_id: i64, before: Ticket) -> Vec<(String, TopicPartition, CommittedOffset)> {
         let mut taken = Vec::new();
-        for (group, keys) in self.by_producer.get(&producer_id).map(|own| own.groups.clone()).unwrap_or_default() {
+        for (group, keys) in self.by_producer.get(&producer_id).cloned().unwrap_or_default() {
             for entry in keys.into_iter().map(|key| (key, producer_id)) {
                 let offset = self.remove_if(&group, &entry, |ticket| ticket < before);
                 taken.extend(offset.map(|offset| (group.clone(), entry.0, offset)));
@@ -153,7 +136,7 @@ impl PendingOffsets {
 
     pub fn check(&self) {
         let mut indexed = 0;
-        for (producer_id, ProducerOffsets { groups, .. }) in &self.by_producer {
+        for (producer_id, groups) in &self.by_producer {
             assert!(!groups.is_empty(), "producer {producer_id} has an entry without groups");
             for (group, keys) in groups {
                 assert!(!keys.is_empty(), "producer {producer_id} has an entry without offsets");
@@ -162,6 +145,5 @@ impl PendingOffsets {
             }
         }
         assert_eq!(indexed, self.by_group.values().map(BTreeMap::len).sum::<usize>(), "the index lacks offsets");
-        assert_eq!(indexed, self.counts.values().sum::<usize>(), "the senders' counts are wrong");
     }
 }

@@ -14,7 +14,7 @@ use super::commit::validate_committer;
 use super::committed::offset_record;
 use super::{CommittedOffset, OffsetStore, TopicPartition};
 use crate::config::GroupConfig;
-use crate::context::{Context, OnCommit, Response, Sender};
+use crate::context::{Context, OnCommit, Response};
 use crate::footprint::ChangedGroups;
 use crate::kind::{Committer, GroupKind};
 use crate::machine::{Producer, Ticket, Token, VerificationGuard};
@@ -61,7 +61,7 @@ impl OffsetStore {
                     records.push(offset_record(&group, &topic.name, p.partition_index, Some(&value)));
                     let key = (topic.name.clone().into_owned(), p.partition_index);
                     self.changed.note(&group, offset.record_bytes());
-                    self.pending.put((cx.sender.key, producer.id), &group, key, offset, |ticket| cx.has_ended(ticket));
+                    self.pending.put(producer.id, &group, key, offset, |ticket| cx.has_ended(ticket));
                 }
                 partitions.push(TxnOffsetCommitResponsePartition {
                     partition_index: p.partition_index,
@@ -97,7 +97,7 @@ impl OffsetStore {
 
     /// Adds a transactional offset that was replayed from the log.
     pub fn put_pending(&mut self, producer_id: i64, group: &str, partition: TopicPartition, offset: CommittedOffset) {
-        self.pending.put((Sender::NOBODY.key, producer_id), group, partition, offset, |_| true);
+        self.pending.put(producer_id, group, partition, offset, |_| true);
     }
 
     /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has
@@ -118,10 +118,6 @@ impl OffsetStore {
 
     pub fn is_pending(&self, group: &str, topic: &str, partition: i32) -> bool {
         self.pending.has(group, topic, partition)
-    }
-
-    pub fn pending_count_of(&self, sender: u64) -> usize {
-        self.pending.count_of(sender)
     }
 
     pub fn has_pending(&self, group: &str) -> bool {

@@ -116,6 +116,11 @@ impl BatchHeader {
         self.magic < MAGIC
     }
 
+    /// Whether this is a compressed message of format 0 or 1. Its header has only its last offset.
+    pub fn is_wrapper(&self) -> bool {
+        self.is_old() && self.compression() != Ok(Compression::None)
+    }
+
     pub fn last_offset(&self) -> Offset {
         self.base_offset + i64::from(self.last_offset_delta)
     }

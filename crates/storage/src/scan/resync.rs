@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 
 use protocol::Offset;
-use protocol::records::{Batch, BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MESSAGE_LEN_MIN, Scratch};
+use protocol::records::{Batch, BatchHeader, HEADER_LEN, LOG_OVERHEAD, MESSAGE_LEN_MIN, Scratch};
 
 use super::{READ_BYTES, Scanner};
 use crate::scrub::{Boundary, Defect};
@@ -112,7 +112,7 @@ impl Scanner {
 
     /// The offsets of an intact batch. The header of a compressed message of format 0 or 1 has only the last one.
     fn offsets_of(&mut self, at: u64, header: &BatchHeader) -> io::Result<Range<Offset>> {
-        if is_wrapper(header) {
+        if header.is_wrapper() {
             let mut scratch = Scratch::default();
             let batch = Batch::parse(self.bytes_at(at, header.size())?);
             let records = batch.and_then(|batch| batch.records(&mut scratch)).into_iter().flatten();
@@ -197,7 +197,7 @@ impl Scanner {
                 None => (true, wanted.offsets.end),
             };
             // The damaged batch had an offset, unless it was a compressed message and the next run is its content.
-            let has_offsets = run.end.offset < next_offset || (run.end.offset == next_offset && is_wrapper(&run.first));
+            let has_offsets = run.end.offset < next_offset || (run.end.offset == next_offset && run.first.is_wrapper());
             // Among batches of format 2, a short run of old messages is a record's value.
             let has_format = !run.first.is_old() || begins_old || certain.is_some_and(|next| next.first.is_old());
             if has_room && has_offsets && has_format {
@@ -308,11 +308,6 @@ impl Scanner {
         out.copy_from_slice(buffered);
         Ok(out.len())
     }
-}
-
-/// Whether this is a compressed message of format 0 or 1.
-fn is_wrapper(header: &BatchHeader) -> bool {
-    header.is_old() && header.compression() != Ok(Compression::None)
 }
 
 impl Wanted {
