@@ -85,6 +85,8 @@ pub(super) struct DeadLetterQueue {
     refusal: Option<Refusal>,
     /// No read of originals has succeeded since this time.
     unreadable_since_ms: Option<i64>,
+    /// The end of the latest read.
+    last_read_ms: i64,
     /// The log has reported that dead letters lose their values, and no read has succeeded since.
     has_warned: bool,
     /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
@@ -230,12 +232,14 @@ impl SharePartitions {
         world: &World<'_>,
     ) {
         let Some((_, queue)) = self.finish_step(key) else { return };
+        let waited_ms = world.now.mono_ms - std::mem::replace(&mut queue.last_read_ms, world.now.mono_ms);
         if queue.letters.keys().next() != Some(&offset) {
             // An earlier dead letter has arrived meanwhile.
             return;
         }
         if matches!(result, Err(ErrorCode::ThrottlingQuotaExceeded)) {
-            // Remote storage was not asked, so this is no failure.
+            // Remote storage was not asked, so the time since the last result does not count as a failure.
+            queue.unreadable_since_ms.iter_mut().for_each(|since_ms| *since_ms += waited_ms);
             return queue.back_off(world.now.mono_ms, world.now.mono_ms);
         }
         // The log may have changed under the read, a repair may restore the records, or another leader has to copy them.
