@@ -373,6 +373,7 @@ impl Node {
         self.gateway.free_stuck_producers(now, self.effects.get_mut());
         self.replicas.refresh_throttles(now);
         self.shares.begin_turn();
+        self.holds.begin_turn();
         self.quorum.tick(now);
         self.quorum.maybe_scrub(&self.config, now);
         if self.health.next_deadline() <= now.mono_ms {

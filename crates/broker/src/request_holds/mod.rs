@@ -13,7 +13,7 @@ use protocol::api::ApiKey;
 use crate::coordinators::{Coordinators, PREREQUISITE_WAIT_MS, Prerequisite};
 use crate::effect::ConnId;
 use crate::gateway::{Context, Gateway, HeldRequest, RequestFrame};
-use crate::limits::MemoryLedger;
+use crate::limits::{ClientKey, MemoryLedger};
 use crate::peers::{Doubt, Peers};
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -49,6 +49,8 @@ struct Hold {
     condition: Condition,
     /// The condition is checked at this time even if nothing has happened.
     deadline_ms: i64,
+    /// The request only waits for its client's turn.
+    is_over: bool,
     bytes: usize,
 }
 
@@ -60,6 +62,8 @@ pub(crate) struct RequestHolds {
     pools: [MemoryLedger; 4],
     /// These need no deadline, because the work always has a result. Their connections are not read meanwhile.
     awaiting_result: BTreeMap<ConnId, HeldRequest>,
+    /// The clients that have had their turn in this turn of the node.
+    served: BTreeSet<ClientKey>,
     depends_on_traffic: bool,
     exemptions: Exemptions,
     barrier: MetadataBarrier,
@@ -92,7 +96,7 @@ impl RequestHolds {
         let mut request = HeldRequest::new(cx, frame);
         // The flag keeps the handler from holding the request again after its deadline.
         request.cx.has_waited |= matches!(condition, Condition::Coordinator(_) | Condition::Partitions(_));
-        self.held.push(Hold { request, condition, deadline_ms, bytes });
+        self.held.push(Hold { request, condition, deadline_ms, is_over: false, bytes });
         true
     }
 
@@ -145,7 +149,12 @@ impl RequestHolds {
         })
     }
 
-    /// Returns the requests that have no reason or no time left to wait.
+    pub fn begin_turn(&mut self) {
+        self.served.clear();
+    }
+
+    /// Returns the requests that have no reason or no time left to wait. The gateway does not time their handlers, so a client gets one
+    /// in each turn of the node, besides its produce requests.
     #[cold]
     pub fn release(
         &mut self,
@@ -155,15 +164,17 @@ impl RequestHolds {
         world: &World<'_>,
     ) -> Vec<HeldRequest> {
         self.depends_on_traffic = false;
-        self.release_if(|holds, Hold { request, condition, deadline_ms, .. }| {
+        self.release_if(|holds, Hold { request, condition, deadline_ms, is_over, .. }| {
             let until_ms = match condition {
+                _ if *is_over => None,
                 Condition::Startup => Some(*deadline_ms),
                 Condition::Doubt(doubt) => peers.poll_doubt(doubt, request, world),
                 Condition::Coordinator(missing) => coordinators.is_missing(missing, world).then_some(*deadline_ms),
                 Condition::Partitions(wait) => holds.poll_partitions(wait, request, replicas, world),
             };
             *deadline_ms = until_ms.unwrap_or(i64::MIN);
-            *deadline_ms <= world.now.mono_ms
+            *is_over = *deadline_ms <= world.now.mono_ms;
+            *is_over && (request.cx.reply.key == ApiKey::Produce || holds.served.insert(request.cx.client_key()))
         })
     }
 

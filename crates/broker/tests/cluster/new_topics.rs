@@ -151,6 +151,22 @@ fn requests_do_not_wait_forever_for_a_stalled_disk() {
 }
 
 #[test]
+fn a_turn_handles_one_of_the_held_requests_of_a_client() {
+    let mut cluster = with_broker();
+    cluster.new_logs = Some(Vec::new());
+    let topic = create(&mut cluster);
+    let probes = send_log_requests(&mut cluster, topic);
+    cluster.run(100);
+    let later = protocol::time::Now { mono_ms: cluster.now.mono_ms + 2_100, ..cluster.now };
+    let node = cluster.node(LEADER).expect("runs");
+    let is_answer = |effect: &broker::Effect| matches!(effect, broker::Effect::Respond { conn, .. } if probes.iter().any(|probe| probe.conn == *conn));
+    for _ in 0..3 {
+        node.turn(later);
+        assert_eq!(node.take_effects().into_iter().filter(is_answer).count(), 1);
+    }
+}
+
+#[test]
 fn requests_wait_for_a_broker_that_has_not_heard_of_the_topic() {
     let mut cluster = with_broker();
     cluster.paused.insert(LEADER);
