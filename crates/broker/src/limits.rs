@@ -193,7 +193,7 @@ impl fmt::Display for Limit {
             Limit::Responses(bytes) => ("unread responses", bytes),
             Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
             Limit::PendingOffsets(max) => {
-                return write!(f, "the client's open transactions have {max} offsets (zwirn.request.max.elements)");
+                return write!(f, "the group has {max} offsets in open transactions (zwirn.request.max.elements)");
             }
             Limit::Sessions(bytes) => ("fetch sessions", bytes),
             Limit::MissingPartitions(max) => {

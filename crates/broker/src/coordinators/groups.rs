@@ -224,6 +224,7 @@ impl Coordinators {
             } else {
                 let change = shard.and_then(|shard| OffsetChange::of_group_deletion(&name, shard, &by));
                 offsets += change.as_ref().map_or(0, |change| change.partition_count());
+                offsets += shard.map_or(0, |shard| shard.pending_offset_count(&name));
                 let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)), change };
                 match self.groups.runtime.call(partition, waiting) {
                     Ok((shard, token)) => {

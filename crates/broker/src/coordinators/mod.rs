@@ -19,6 +19,7 @@ mod offset_changes;
 mod outcome;
 mod producer_ids;
 mod remote_offsets;
+mod rewrites;
 mod runtime;
 mod share;
 mod streams_settings;

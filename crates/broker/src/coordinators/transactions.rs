@@ -16,6 +16,7 @@ use super::Coordinators;
 use super::hanging_transactions::HangingQuery;
 use super::markers::SentMarkers;
 use super::memory::StateKind;
+use super::rewrites::RewritePace;
 use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, UnloadQuery};
 use crate::gateway::ReplyTo;
@@ -70,6 +71,7 @@ pub(crate) enum CoordinatorOp {
 pub(crate) struct Transactions {
     config: TransactionConfig,
     pub runtime: Runtime<TransactionShard, Waiting>,
+    pub(super) pace: RewritePace,
     version: i16,
     add_next: u64,
     adds: BTreeMap<u64, PendingAdd>,
@@ -89,6 +91,7 @@ impl Transactions {
         Self {
             config,
             runtime: Runtime::new(runtime),
+            pace: RewritePace::default(),
             version: 0,
             add_next: 0,
             adds: BTreeMap::new(),

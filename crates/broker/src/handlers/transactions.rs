@@ -90,6 +90,10 @@ pub(crate) fn add_partitions(
             coordinators.refuse_transaction_request(waiting, ErrorCode::PolicyViolation);
             continue;
         }
+        if !coordinators.admit_addition(name, &call.world) {
+            coordinators.refuse_transaction_request(waiting, ErrorCode::ConcurrentTransactions);
+            continue;
+        }
         match coordinators.transaction_call(name, waiting, &call.world) {
             Ok((shard, token)) => {
                 let partitions = partitions_of(&transaction.topics);

@@ -15,7 +15,8 @@ use super::{Call, Handled};
 use crate::coordinators::{
     Coordinators, PendingWrite, TransactionSupport, VerificationRequest, txn_offset_commit_for_version,
 };
-use crate::gateway::{Reply, RequestFrame};
+use crate::gateway::{Gateway, Reply, RequestFrame};
+use crate::limits::Limit;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
@@ -26,6 +27,7 @@ pub(crate) fn handle(
     body: &[u8],
     replicas: &mut Replicas,
     coordinators: &mut Coordinators,
+    gateway: &Gateway,
     holds: &mut RequestHolds,
 ) -> Handled {
     let request = decode_with_names(call, body)?;
@@ -42,6 +44,11 @@ pub(crate) fn handle(
     };
     if let Some(code) = denied {
         return Ok(refuse(call, &request, code));
+    }
+    if let Some(limit) = reached_limit(call, &request.group_id, coordinators) {
+        // Clients retry after this error. One transaction cannot reach the limit, so others end meanwhile.
+        gateway.report_refusal(call.cx, limit, call.world.now);
+        return Ok(refuse(call, &request, ErrorCode::CoordinatorLoadInProgress));
     }
     let topics = topics_of(call, &request);
     let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&*t.name, p.partition_index)));
@@ -84,6 +91,15 @@ pub(crate) fn handle(
             Ok(Reply::Later)
         }
     }
+}
+
+/// Measuring or deleting a group takes one step for all its offsets, and each producer can have one for each partition.
+// DIFFERS: Kafka accepts any number of a group's offsets in open transactions. Zwirn accepts 20,000 more than the cluster has partitions.
+fn reached_limit(call: &Call<'_>, group: &str, coordinators: &mut Coordinators) -> Option<Limit> {
+    let count = coordinators.group_shard(group, &call.world).ok()?.pending_offset_count(group);
+    let base = call.world.config.zwirn_request_max_elements.unsigned_abs() as usize;
+    let max = (count >= base).then(|| base + call.world.image.partition_count())?;
+    (count >= max).then_some(Limit::PendingOffsets(max))
 }
 
 /// Gives each topic of a request with topic ids its name. A topic with an unknown id keeps the empty name. It also applies a failback's cuts.

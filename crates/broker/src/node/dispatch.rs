@@ -222,7 +222,7 @@ impl Node {
             ApiKey::AddOffsetsToTxn => transactions::add_offsets(call, body, coordinators, gateway),
             ApiKey::EndTxn => transactions::end_txn(call, body, coordinators, gateway),
             ApiKey::DescribeTransactions => transactions::describe_transactions(call, body, coordinators),
-            ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators, holds),
+            ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators, gateway, holds),
             ApiKey::WriteTxnMarkers => txn_markers::handle(call, body, replicas, coordinators),
             ApiKey::ShareFetch => {
                 let components = share_fetch::Components { shares: &mut self.shares, replicas, gateway, holds };

@@ -720,33 +720,33 @@ fn the_offsets_of_a_deleted_topic_do_not_apply_to_a_new_one() {
 }
 
 #[test]
-fn a_client_with_too_many_offsets_in_open_transactions_waits_until_one_ends() {
+fn a_group_with_too_many_offsets_in_open_transactions_waits_until_one_ends() {
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "zwirn.request.max.elements=10000");
     cluster.run_until_ready();
     let offsets = cluster.create_topic(1, "__consumer_offsets", 1, 1);
     cluster.create_topic(1, "t", 1_000, 1);
-    let (mut first, second) = (cluster.init("x", 60_000), cluster.init("y", 60_000));
-    cluster.commit_offset("x", &first, 1);
-    cluster.commit_offset("y", &second, 1);
-    let commit = |cluster: &mut Cluster, id: &'static str, producer: &Producer, group: i32| {
+    let mut producers = Vec::from_iter("a b c d e f g h i j k l m".split(' ').map(|id| (id, cluster.init(id, 60_000))));
+    let coordinator = cluster.leader(offsets);
+    let commit = |cluster: &mut Cluster, (id, producer): &(&'static str, Producer), group: &'static str| {
         let partition = |partition_index| TxnOffsetCommitRequestPartition { partition_index, ..Default::default() };
         let partitions = (0..1_000).map(partition).collect();
         let request = TxnOffsetCommitRequest {
-            transactional_id: id.into(),
-            group_id: group.to_string().into(),
+            transactional_id: (*id).into(),
+            group_id: group.into(),
             producer_id: producer.id,
             producer_epoch: producer.epoch,
             generation_id: -1,
             topics: vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }],
             ..Default::default()
         };
-        let bytes = cluster.ask(cluster.leader(offsets), ApiKey::TxnOffsetCommit, 5, &request);
+        let bytes = cluster.ask(coordinator, ApiKey::TxnOffsetCommit, 5, &request);
         let (_, response) = decode_response::<TxnOffsetCommitRequest<'_>>(&bytes, 5).expect("decodes");
         ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
     };
-    assert!((0..12).all(|group| commit(&mut cluster, "x", &first, group) == ErrorCode::None));
-    assert_eq!(commit(&mut cluster, "y", &second, 12), ErrorCode::CoordinatorLoadInProgress);
-    assert_eq!(cluster.end("x", &mut first, true), ErrorCode::None);
+    assert!(producers[..12].iter().all(|producer| commit(&mut cluster, producer, "g") == ErrorCode::None));
+    assert_eq!(commit(&mut cluster, &producers[12], "g"), ErrorCode::CoordinatorLoadInProgress);
+    assert_eq!(commit(&mut cluster, &producers[12], "other"), ErrorCode::None);
+    assert_eq!(cluster.end("a", &mut producers[0].1, true), ErrorCode::None);
     cluster.run(1_000);
-    assert_eq!(commit(&mut cluster, "y", &second, 12), ErrorCode::None);
+    assert_eq!(commit(&mut cluster, &producers[12], "g"), ErrorCode::None);
 }

@@ -116,7 +116,7 @@ impl OffsetStore {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.timeouts.front().map_or(i64::MAX, |(due_ms, _)| *due_ms)
+        self.timeouts.front().map_or(i64::MAX, |(due_ms, _)| *due_ms).min(self.endings.next_deadline())
     }
 
     pub fn time_out_commits(&mut self, cx: &mut Context, now: Now) {

@@ -3,6 +3,7 @@
 mod commit;
 mod committed;
 mod delete;
+mod endings;
 mod pending;
 #[cfg(test)]
 mod tests;
@@ -16,17 +17,21 @@ pub use self::committed::CommittedOffset;
 use self::committed::Offsets;
 pub(crate) use self::committed::{OffsetChange, TopicPartition, parse_record};
 pub(crate) use self::delete::{DeletedTopics, write_tombstones};
+use self::endings::Endings;
 use self::pending::PendingOffsets;
 use crate::context::{Context, OnCommit};
 use crate::events::Commit;
 use crate::footprint::ChangedGroups;
 use crate::machine::Ticket;
 
+type GroupPartition = (String, TopicPartition);
+
 /// Invariants: every group in `committed` has at least one offset; the tickets in `timeouts` increase.
 #[derive(Default)]
 pub(crate) struct OffsetStore {
     committed: BTreeMap<String, Offsets>,
     pending: PendingOffsets,
+    endings: Endings,
     pub changed: ChangedGroups,
     /// The offset commits that clients wait for, with the times at which they time out. Both increase along the queue.
     timeouts: VecDeque<(i64, Ticket)>,

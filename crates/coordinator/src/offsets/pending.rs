@@ -1,8 +1,9 @@
 //! The offsets of open transactions. They are invisible until the transaction's commit marker is in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use super::{CommittedOffset, TopicPartition};
+use super::{CommittedOffset, GroupPartition, TopicPartition};
 use crate::footprint::of_map;
 use crate::machine::Ticket;
 
@@ -38,7 +39,7 @@ impl PendingOffsets {
     }
 
     /// Removes the offsets whose tickets `is_wanted` accepts, and returns the last.
-    fn remove_if(
+    pub fn remove_if(
         &mut self,
         group: &str,
         entry: &(TopicPartition, i64),
@@ -114,6 +115,10 @@ impl PendingOffsets {
         of_map(offsets) + self.of_group(group).map(of_entry).sum::<usize>()
     }
 
+    pub fn count_of(&self, group: &str) -> usize {
+        self.by_group.get(group).map_or(0, BTreeMap::len)
+    }
+
     pub fn has_group(&self, group: &str) -> bool {
         self.by_group.contains_key(group)
     }
@@ -122,16 +127,15 @@ impl PendingOffsets {
         self.by_group.get(group).into_iter().flat_map(BTreeMap::keys).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Removes and returns the producer's offsets that were written before `before`.
-    pub fn take(&mut self, producer_id: i64, before: Ticket) -> Vec<(String, TopicPartition, CommittedOffset)> {
-        let mut taken = Vec::new();
-        for (group, keys) in self.by_producer.get(&producer_id).cloned().unwrap_or_default() {
-            for entry in keys.into_iter().map(|key| (key, producer_id)) {
-                let offset = self.remove_if(&group, &entry, |ticket| ticket < before);
-                taken.extend(offset.map(|offset| (group.clone(), entry.0, offset)));
-            }
-        }
-        taken
+    /// Returns the producer's first `count` groups and partitions behind `cursor`.
+    pub fn keys_after(&self, producer_id: i64, cursor: Option<&GroupPartition>, count: usize) -> Vec<GroupPartition> {
+        let from = cursor.map_or(Unbounded, |(group, _)| Included(group));
+        let groups = self.by_producer.get(&producer_id).map(|groups| groups.range::<String, _>((from, Unbounded)));
+        let keys = groups.into_iter().flatten().flat_map(|(group, keys)| {
+            let from = cursor.filter(|(of, _)| of == group).map_or(Unbounded, |(_, key)| Excluded(key));
+            keys.range((from, Unbounded)).map(|key| (group.clone(), key.clone()))
+        });
+        keys.take(count).collect()
     }
 
     pub fn check(&self) {

@@ -211,3 +211,35 @@ fn refused_commits_leave_the_offset_that_their_transaction_already_had() {
     end(&mut shard, 1, true);
     assert_eq!(offset(&shard), Some(5));
 }
+
+/// The producer's next transaction writes twice and aborts before the first one's turn has come.
+#[test]
+fn a_large_transaction_is_applied_in_steps_and_keeps_its_offsets_meanwhile() {
+    let mut shard = shard();
+    let partition = |partition_index| TxnOffsetCommitRequestPartition { partition_index, ..Default::default() };
+    let partitions = (0..1_000).map(partition).collect();
+    let topics = vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }];
+    let request = TxnOffsetCommitRequest {
+        group_id: "a".into(),
+        producer_id: 1,
+        generation_id: -1,
+        topics,
+        ..Default::default()
+    };
+    shard.commit_in_transaction((&request, 5), &|_, _| Ok(Uuid::ZERO), VerificationGuard(Some(7)), Token(0), NOW);
+    in_transaction(&mut shard, 1, 10);
+    settle(&mut shard);
+    end(&mut shard, 1, true);
+    assert_eq!((shard.offset_count(), shard.is_unstable("g", "t", 0)), (256, true));
+    for offset in [20, 30] {
+        in_transaction(&mut shard, 1, offset);
+        settle(&mut shard);
+    }
+    end(&mut shard, 1, false);
+    for (mono_ms, count) in [(0, 512), (0, 512), (1, 768), (2, 1_001)] {
+        shard.tick(&crate::tests::TestCluster::default(), Now { mono_ms, ..NOW });
+        shard.check();
+        assert_eq!(shard.offset_count(), count);
+    }
+    assert_eq!((offset(&shard), shard.is_unstable("g", "t", 0)), (Some(10), false));
+}

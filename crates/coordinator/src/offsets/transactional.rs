@@ -35,6 +35,8 @@ impl OffsetStore {
         let group = request.group_id.clone().into_owned();
         let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
         let written = cx.next_ticket();
+        // The previous transaction still needs its offsets.
+        let may_replace = !self.endings.contains(producer.id);
         let mut records: Vec<Record> = Vec::new();
         let mut response = TxnOffsetCommitResponse::default();
         for topic in &request.topics {
@@ -61,7 +63,7 @@ impl OffsetStore {
                     records.push(offset_record(&group, &topic.name, p.partition_index, Some(&value)));
                     let key = (topic.name.clone().into_owned(), p.partition_index);
                     self.changed.note(&group, offset.record_bytes());
-                    self.pending.put(producer.id, &group, key, offset, |ticket| cx.has_ended(ticket));
+                    self.pending.put(producer.id, &group, key, offset, |ticket| may_replace && cx.has_ended(ticket));
                 }
                 partitions.push(TxnOffsetCommitResponsePartition {
                     partition_index: p.partition_index,
@@ -97,27 +99,56 @@ impl OffsetStore {
 
     /// Adds a transactional offset that was replayed from the log.
     pub fn put_pending(&mut self, producer_id: i64, group: &str, partition: TopicPartition, offset: CommittedOffset) {
-        self.pending.put(producer_id, group, partition, offset, |_| true);
+        let may_replace = !self.endings.contains(producer_id);
+        self.pending.put(producer_id, group, partition, offset, |_| may_replace);
     }
 
     /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has
     /// begun its next transaction, so only offsets written before the ticket `before` are affected.
     pub fn end_transaction(&mut self, producer_id: i64, commit: bool, before: Ticket, config: &GroupConfig) {
-        for (group, (topic, partition), offset) in self.pending.take(producer_id, before) {
-            self.changed.note(&group, offset.record_bytes());
-            if !commit || config.planted.lose_transactional_offsets.is_on() {
-                continue;
+        self.endings.add(producer_id, commit && !config.planted.lose_transactional_offsets.is_on(), before);
+        self.apply_endings();
+    }
+
+    pub fn continue_endings(&mut self, now: Now) {
+        self.endings.tick(now.mono_ms);
+        self.apply_endings();
+    }
+
+    pub fn on_replayed_record(&mut self) {
+        self.endings.on_replayed_record();
+        self.apply_endings();
+    }
+
+    fn apply_endings(&mut self) {
+        let OffsetStore { committed, pending, endings, changed, .. } = self;
+        endings.run(|producer_id, ending, count_max| {
+            let keys = pending.keys_after(producer_id, ending.cursor.as_ref(), count_max);
+            let count = keys.len();
+            ending.cursor = keys.last().filter(|_| count == count_max).cloned();
+            for (group, key) in keys {
+                let entry = (key, producer_id);
+                let Some(offset) = pending.remove_if(&group, &entry, |ticket| ticket < ending.before) else { continue };
+                changed.note(&group, offset.record_bytes());
+                if !ending.commit {
+                    continue;
+                }
+                let (known, (topic, partition)) = (committed.entry(group).or_default(), entry.0);
+                // Transactions can overlap. The offset written last wins, whichever transaction ends first.
+                if known.get(&topic, partition).is_none_or(|other| other.written < offset.written) {
+                    known.put(&topic, partition, Some(offset));
+                }
             }
-            let known = self.committed.entry(group).or_default();
-            // Transactions can overlap. The offset written last wins, whichever transaction ends first.
-            if known.get(&topic, partition).is_none_or(|other| other.written < offset.written) {
-                known.put(&topic, partition, Some(offset));
-            }
-        }
+            count
+        });
     }
 
     pub fn is_pending(&self, group: &str, topic: &str, partition: i32) -> bool {
         self.pending.has(group, topic, partition)
+    }
+
+    pub fn pending_count(&self, group: &str) -> usize {
+        self.pending.count_of(group)
     }
 
     pub fn has_pending(&self, group: &str) -> bool {

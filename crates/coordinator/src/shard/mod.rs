@@ -199,6 +199,7 @@ impl Shard for GroupShard {
         value: Option<&[u8]>,
         now: Now,
     ) -> Result<(), ReplayError> {
+        self.offsets.on_replayed_record();
         match (producer_id, value) {
             (Some(producer_id), Some(value)) => self.replay_transactional(producer_id, key, value, now),
             _ => self.replay_record(key, value, now),
@@ -295,6 +296,7 @@ impl Shard for GroupShard {
     /// Times out offset commits, sessions and rebalances, and expires old offsets.
     fn tick(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
         self.offsets.time_out_commits(&mut self.cx, now);
+        self.offsets.continue_endings(now);
         if now.mono_ms < self.paused_until_ms {
             return;
         }

@@ -64,9 +64,9 @@ impl GroupShard {
         self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.return_unstable_offsets.is_on()
     }
 
-    /// The number of offsets in a client's open transactions.
-    pub fn pending_offsets_of(&self, sender: u64) -> usize {
-        self.offsets.pending_count_of(sender)
+    /// The number of a group's offsets in open transactions.
+    pub fn pending_offset_count(&self, group: &str) -> usize {
+        self.offsets.pending_count(group)
     }
 
     /// Handles OffsetDelete (KIP-496). `refused` returns the error for a partition that is unknown or not authorized.

@@ -189,6 +189,10 @@ impl TransactionShard {
         self.entries.contains_key(id)
     }
 
+    pub fn partition_count_of(&self, id: &str) -> usize {
+        self.entries.get(id).map_or(0, |entry| entry.current.partitions.len())
+    }
+
     pub fn set_version(&mut self, version: i16) {
         self.version = version;
     }
