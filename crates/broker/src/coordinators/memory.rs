@@ -77,6 +77,12 @@ impl CoordinatorMemory {
         (is_small && self.ledger.total() <= 2 * limit + limit / 2) || self.allows(owner, Growth::Replaces, limit)
     }
 
+    /// Whether the owner of a transactional id may make its transaction grow. A leader asks for that in its name.
+    pub fn may_extend_transaction(&self, partition: i32, id: &str, limit: usize) -> bool {
+        let owner = self.owners.get(&(StateKind::Transaction, partition, Footprint::key_of(id)));
+        owner.is_none_or(|(client, bytes)| self.may_extend(*client, *bytes, limit))
+    }
+
     fn latest_caller(&self, kind: StateKind, key: u64) -> Option<ClientKey> {
         self.callers.iter().find_map(|callers| callers.get(&(kind, key))).copied()
     }
@@ -136,15 +142,6 @@ impl Coordinators {
 
     pub fn memory_bytes(&self) -> usize {
         self.memory.ledger.total()
-    }
-
-    /// Whether the owner of a transactional id may make its transaction grow. A leader asks for that in its name.
-    pub fn may_extend_transaction(&self, id: &str, world: &World<'_>) -> bool {
-        let Ok(partition) = self.transaction_partition(id, world) else { return true };
-        let owner = self.memory.owners.get(&(StateKind::Transaction, partition, Footprint::key_of(id)));
-        owner.is_none_or(|(client, bytes)| {
-            self.memory.may_extend(*client, *bytes, MemoryBudget::of(world.config).coordinators())
-        })
     }
 
     pub fn has_memory_for(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {

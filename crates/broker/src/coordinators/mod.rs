@@ -55,6 +55,7 @@ pub(crate) use cluster_view::{ClientClusterView, group_setting};
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use hanging_outcome::{OWN_EPOCH_TAG, UNFILTERED_TAG};
 pub(crate) use memory::Growth;
+pub(crate) use monitoring::{group_counts, monitored_groups};
 pub(crate) use offset_changes::OffsetChange;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;

@@ -54,7 +54,7 @@ impl Coordinators {
         }
         self.remote_offsets.due_ms = world.now.mono_ms + PERIOD_MS;
         let mut remote = BTreeSet::new();
-        for group in self.monitored_groups() {
+        for group in super::monitored_groups(self) {
             let keys = group.offsets().filter_map(|(topic, partition, _)| world.image.partition_key(topic, partition));
             remote.extend(keys.filter(|key| replicas.end_of(*key).is_none()).take(PARTITIONS_MAX));
             if remote.len() >= PARTITIONS_MAX {

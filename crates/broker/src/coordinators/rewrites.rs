@@ -6,9 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Coordinators;
 use crate::limits::ClientKey;
-use crate::world::World;
 
 /// An addition to a smaller transaction is not counted.
 const LARGE_PARTITIONS: usize = 100;
@@ -21,23 +19,17 @@ const BURST_MS: i64 = 20;
 pub(super) struct RewritePace(BTreeMap<ClientKey, i64>);
 
 impl RewritePace {
-    fn admit(&mut self, client: ClientKey, partitions: usize, now_ms: i64) -> bool {
+    /// Returns whether a transaction of `partitions` may grow now, and counts that.
+    pub fn admit(&mut self, client: ClientKey, partitions: usize, now_ms: i64) -> bool {
+        if partitions < LARGE_PARTITIONS {
+            return true;
+        }
         let now = now_ms * PARTITIONS_PER_MS;
         self.0.retain(|_, paid| *paid > now);
         let paid = self.0.entry(client).or_insert(now);
         let is_admitted = *paid <= now + BURST_MS * PARTITIONS_PER_MS;
         *paid += if is_admitted { partitions as i64 } else { 0 };
         is_admitted
-    }
-}
-
-impl Coordinators {
-    /// Returns whether partitions may be added to the transaction now, and counts that.
-    pub fn admit_addition(&mut self, id: &str, world: &World<'_>) -> bool {
-        let Ok(partition) = self.transaction_partition(id, world) else { return true };
-        let size = self.transactions.runtime.peek(partition).map_or(0, |shard| shard.partition_count_of(id));
-        size < LARGE_PARTITIONS
-            || self.transactions.pace.admit(self.memory.client_of_transaction(partition, id), size, world.now.mono_ms)
     }
 }
 

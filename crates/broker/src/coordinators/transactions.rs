@@ -20,6 +20,7 @@ use super::rewrites::RewritePace;
 use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, UnloadQuery};
 use crate::gateway::ReplyTo;
+use crate::limits::MemoryBudget;
 use crate::links::Failure;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
@@ -71,7 +72,7 @@ pub(crate) enum CoordinatorOp {
 pub(crate) struct Transactions {
     config: TransactionConfig,
     pub runtime: Runtime<TransactionShard, Waiting>,
-    pub(super) pace: RewritePace,
+    pace: RewritePace,
     version: i16,
     add_next: u64,
     adds: BTreeMap<u64, PendingAdd>,
@@ -131,6 +132,19 @@ impl Coordinators {
             }
         }
         Ok((shard, token))
+    }
+
+    /// Refuses an addition to a transaction whose client has used up its memory or its rate of rewrites.
+    pub fn admit_addition(&mut self, id: &str, world: &World<'_>) -> Result<(), ErrorCode> {
+        let partition = self.transaction_partition(id, world)?;
+        if !self.memory.may_extend_transaction(partition, id, MemoryBudget::of(world.config).coordinators()) {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        let size = self.transactions.runtime.peek(partition).map_or(0, |shard| shard.partition_count_of(id));
+        match self.transactions.pace.admit(self.memory.client_of_transaction(partition, id), size, world.now.mono_ms) {
+            true => Ok(()),
+            false => Err(ErrorCode::ConcurrentTransactions),
+        }
     }
 
     pub fn transaction_shard(&mut self, id: &str, world: &World<'_>) -> Result<&mut TransactionShard, ErrorCode> {

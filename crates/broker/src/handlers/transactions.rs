@@ -85,21 +85,14 @@ pub(crate) fn add_partitions(
     for (index, transaction) in calls {
         let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
         let name = transaction.transactional_id.as_ref();
-        let waiting = Waiting::Add { request: id, index };
-        if !coordinators.may_extend_transaction(name, &call.world) {
-            coordinators.refuse_transaction_request(waiting, ErrorCode::PolicyViolation);
-            continue;
-        }
-        if !coordinators.admit_addition(name, &call.world) {
-            coordinators.refuse_transaction_request(waiting, ErrorCode::ConcurrentTransactions);
-            continue;
-        }
-        match coordinators.transaction_call(name, waiting, &call.world) {
+        let waiting = || Waiting::Add { request: id, index };
+        let admitted = coordinators.admit_addition(name, &call.world);
+        match admitted.and_then(|()| coordinators.transaction_call(name, waiting(), &call.world)) {
             Ok((shard, token)) => {
                 let partitions = partitions_of(&transaction.topics);
                 shard.add_partitions(name, producer, partitions, version, token, call.world.now);
             }
-            Err(code) => coordinators.refuse_transaction_request(Waiting::Add { request: id, index }, code),
+            Err(code) => coordinators.refuse_transaction_request(waiting(), code),
         }
     }
     Ok(Reply::Later)

@@ -7,6 +7,7 @@ use protocol::time::Now;
 use super::Node;
 use super::outbound::{ControllerRequest, Pending};
 use crate::can_stop::{BROKER_TIMEOUT_MS, Progress};
+use crate::coordinators::{group_counts, monitored_groups};
 use crate::gateway::{ClientSeries, LogIns, Traffic};
 use crate::limits::{MemoryBudget, MemoryShare};
 use crate::links::{Outgoing, Purpose};
@@ -100,7 +101,7 @@ impl Node {
     /// monitored offsets.
     pub fn group_status(&self) -> Vec<GroupStatus> {
         let mut groups = Vec::new();
-        for one in self.coordinators.monitored_groups() {
+        for one in monitored_groups(&self.coordinators) {
             let mut topics: Vec<TopicOffsets> = Vec::new();
             let mut id = None;
             for (topic, partition, offset) in one.offsets() {
@@ -122,7 +123,7 @@ impl Node {
 
     /// Unlike [`Node::group_status`], the counts have no limit.
     pub fn group_counts(&self) -> GroupCounts {
-        self.coordinators.group_counts()
+        group_counts(&self.coordinators)
     }
 
     pub fn share_coordinator_status(&self) -> ShareCoordinatorStatus {
