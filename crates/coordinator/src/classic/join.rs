@@ -15,6 +15,8 @@ use crate::machine::Token;
 
 /// The minimum extension of a join phase that waits for static members. Their rebalance timeout may be zero.
 const JOIN_AGAIN_MIN_MS: i64 = 100;
+/// Each change of a group visits its pending ids.
+const PENDING_IDS_MAX: usize = 20_000;
 
 /// The error code and the member id of a failed JoinGroup.
 pub(crate) type JoinError = (ErrorCode, String);
@@ -126,6 +128,11 @@ impl ClassicGroup {
             }
         } else if join.version >= JoinGroupRequest::MEMBER_ID_REQUIRED_SINCE {
             let until_ms = now.mono_ms + join.member.session_timeout_ms;
+            // DIFFERS: Kafka keeps any number of unused member ids. Zwirn keeps 20,000, and a client whose id was dropped asks for another.
+            if self.pending.len() >= PENDING_IDS_MAX {
+                let first_due = self.pending.iter().min_by_key(|(_, until_ms)| **until_ms).map(|(id, _)| id.clone());
+                self.pending.remove(&first_due.expect("the map is full"));
+            }
             self.pending.insert(new_id.clone(), until_ms);
             self.set_timer(until_ms, cx);
             return Err((ErrorCode::MemberIdRequired, new_id));

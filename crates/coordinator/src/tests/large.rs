@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::messages::OffsetCommitRequest;
+use protocol::error::ErrorCode;
 use protocol::messages::offset_commit_request::OffsetCommitRequestTopic;
+use protocol::messages::{JoinGroupRequest, OffsetCommitRequest};
 use protocol::wire::Uuid;
 
 use super::consumer::Client;
@@ -43,6 +44,24 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
 }
 
 #[test]
+fn a_group_with_too_many_unused_member_ids_drops_the_one_that_expires_first() {
+    let mut h = harness();
+    let token = h.join("", None);
+    let oldest = h.joined(token).member_id;
+    let request = JoinGroupRequest {
+        group_id: "g".into(),
+        session_timeout_ms: 20_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![Default::default()],
+        ..Default::default()
+    };
+    (0..20_000).for_each(|_| h.shard.join(&request, 9, Default::default(), &h.cluster, Token(0), h.now));
+    assert_eq!(h.group("g").pending.len(), 20_000);
+    let token = h.join(&oldest, None);
+    assert_eq!(h.joined(token).error_code, ErrorCode::UnknownMemberId as i16);
+}
+
+#[test]
 fn a_large_share_group_with_different_subscriptions_leaves_no_member_and_no_partition_out() {
     for (count, members) in [(1_100, 100), (110, 930)] {
         let topics: BTreeSet<Uuid> = (0..count as u128).map(|number| Uuid(number.to_be_bytes())).collect();
@@ -63,5 +82,5 @@ fn only_different_subscriptions_count_towards_the_limit_of_a_group() {
         let topics = (first..100_001).map(|number: i32| number.to_string()).collect();
         h.send(&Client { topics, ..Client::new(id, &[]) }.request()).error_code
     });
-    assert_eq!(codes, [0, 0, protocol::error::ErrorCode::GroupMaxSizeReached as i16]);
+    assert_eq!(codes, [0, 0, ErrorCode::GroupMaxSizeReached as i16]);
 }
