@@ -18,6 +18,7 @@ use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
 use crate::scrub::listed_epoch;
+use crate::search_buffers::find_record_in;
 use crate::segment::Segment;
 use crate::times::TimeSearch;
 use crate::txn_index::AbortedTxn;
@@ -217,7 +218,7 @@ impl ColdRead {
                         }
                         let is_accepted = aborts.as_mut().is_none_or(|aborts| aborts.note(at, header, bytes));
                         if is_accepted && self.with_headers {
-                            headers.push((*header, runs.flatten()));
+                            headers.push((*header, runs.and_then(|runs| runs.or_else(|| wrapper_span(header, bytes)))));
                         }
                         is_accepted
                     };
@@ -286,6 +287,13 @@ fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -
     }
     *bytes_left = left;
     Some(runs)
+}
+
+/// Returns one run from a wrapper's first record to its last, which excludes a compaction gap before it. Its header cannot tell.
+fn wrapper_span(header: &BatchHeader, bytes: &[u8]) -> Option<Vec<Range<Offset>>> {
+    let (_, first) = header.is_wrapper().then(|| find_record_in(&Batch { header: *header, bytes }, |_| true))??;
+    let span = first..header.next_offset();
+    (!span.is_empty()).then(|| vec![span])
 }
 
 impl Log {
@@ -433,6 +441,17 @@ mod tests {
     use protocol::records::{BatchBuilder, retain};
 
     use super::*;
+
+    #[test]
+    fn the_span_of_a_wrapper_begins_at_its_first_record() {
+        let batches = protocol::records::Batches::new(include_bytes!("../../protocol/tests/golden/old-1.log"));
+        let mut first = Offset(100);
+        for Batch { header, bytes } in batches.flatten() {
+            let span = first..header.next_offset();
+            first = span.end;
+            assert_eq!(wrapper_span(&header, bytes), header.is_wrapper().then(|| vec![span]));
+        }
+    }
 
     #[test]
     fn a_default_batch_has_its_runs_however_it_is_thinned_and_a_denser_one_has_none() {
