@@ -120,7 +120,8 @@ impl ClassicGroup {
 
     fn join_new(&mut self, join: JoinAttempt, cx: &mut Context, now: Now) -> Result<(), JoinError> {
         let prefix = join.member.instance.as_ref().unwrap_or(&join.member.client.client_id);
-        let new_id = format!("{prefix}-{}", hyphenated(cx.random_id()));
+        let random = cx.random_id();
+        let new_id = format!("{prefix}-{}", hyphenated(random));
         if let Some(instance) = &join.member.instance {
             if let Some(old_id) = self.static_members.get(instance).cloned() {
                 self.replace_static(&old_id, new_id, join, cx, now);
@@ -130,8 +131,9 @@ impl ClassicGroup {
             let until_ms = now.mono_ms + join.member.session_timeout_ms;
             // DIFFERS: Kafka keeps any number of unused member ids. Zwirn keeps 20,000, and a client whose id was dropped asks for another.
             if self.pending.len() >= PENDING_IDS_MAX {
-                let first_due = self.pending.iter().min_by_key(|(_, until_ms)| **until_ms).map(|(id, _)| id.clone());
-                self.pending.remove(&first_due.expect("the map is full"));
+                // A client can influence any order but a random one.
+                let at = usize::from(u16::from_be_bytes([random.0[0], random.0[1]])) % PENDING_IDS_MAX;
+                self.pending.remove(&self.pending.keys().nth(at).expect("the map is full").clone());
             }
             self.pending.insert(new_id.clone(), until_ms);
             self.set_timer(until_ms, cx);

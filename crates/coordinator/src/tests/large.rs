@@ -44,10 +44,8 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
 }
 
 #[test]
-fn a_group_with_too_many_unused_member_ids_drops_the_one_that_expires_first() {
+fn a_group_with_too_many_unused_member_ids_admits_a_new_member() {
     let mut h = harness();
-    let token = h.join("", None);
-    let oldest = h.joined(token).member_id;
     let request = JoinGroupRequest {
         group_id: "g".into(),
         session_timeout_ms: 20_000,
@@ -55,10 +53,13 @@ fn a_group_with_too_many_unused_member_ids_drops_the_one_that_expires_first() {
         protocols: vec![Default::default()],
         ..Default::default()
     };
-    (0..20_000).for_each(|_| h.shard.join(&request, 9, Default::default(), &h.cluster, Token(0), h.now));
-    assert_eq!(h.group("g").pending.len(), 20_000);
-    let token = h.join(&oldest, None);
-    assert_eq!(h.joined(token).error_code, ErrorCode::UnknownMemberId as i16);
+    let flood = |h: &mut Harness| h.shard.join(&request, 9, Default::default(), &h.cluster, Token(0), h.now);
+    (0..20_010).for_each(|_| flood(&mut h));
+    let token = h.join("", None);
+    let id = h.joined(token).member_id;
+    (0..10).for_each(|_| flood(&mut h));
+    h.join(&id, None);
+    assert_eq!((h.group("g").pending.len(), h.group("g").members.len()), (19_999, 1));
 }
 
 #[test]
