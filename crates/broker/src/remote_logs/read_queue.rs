@@ -62,10 +62,13 @@ impl Read {
         self.answer(result, replicas, world);
     }
 
-    /// Ends a read that has got no turn. A dead letter learns the difference, because it gives up on a store that does not answer.
-    pub fn turn_away(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+    /// Ends a read that has got no turn. A dead letter learns whether the queue moves, because it gives up on a store that hangs.
+    pub fn turn_away(&mut self, moved_ms: i64, replicas: &mut Replicas, world: &World<'_>) {
+        let is_moving = moved_ms >= world.now.mono_ms - RECORDS_WAIT_MS;
         match self.request.client {
-            ClientKey::DEAD_LETTERS => self.answer(Err(ErrorCode::ThrottlingQuotaExceeded), replicas, world),
+            ClientKey::DEAD_LETTERS if is_moving => {
+                self.answer(Err(ErrorCode::ThrottlingQuotaExceeded), replicas, world)
+            }
             _ => self.time_out(replicas, world),
         }
     }
@@ -133,7 +136,7 @@ impl ReadQueue {
     }
 
     /// Answers the reads whose time is up, and drops the searches that nobody waits for.
-    pub fn expire(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+    pub fn expire(&mut self, moved_ms: i64, replicas: &mut Replicas, world: &World<'_>) {
         let now_ms = world.now.mono_ms;
         for client in Vec::from_iter(self.clients.iter().map(|(client, _)| client)) {
             let stays = |read: &mut Read| {
@@ -141,7 +144,7 @@ impl ReadQueue {
                 if read.deadline_ms > now_ms && (is_fetch || is_awaited) {
                     return true;
                 }
-                read.turn_away(replicas, world);
+                read.turn_away(moved_ms, replicas, world);
                 read.deadline_ms = now_ms + RECORDS_WAIT_MS;
                 self.fetches -= usize::from(is_fetch && !is_awaited);
                 is_fetch && is_awaited

@@ -40,6 +40,8 @@ pub(super) struct Reads {
     expiry_ms: i64,
     quota: FetchQuota,
     throttled_until_ms: Option<i64>,
+    /// The latest time at which a dead letter's read succeeded, or only the quota kept the next one from beginning.
+    dead_letters_moved_ms: i64,
 }
 
 impl Reads {
@@ -55,6 +57,7 @@ impl Reads {
             expiry_ms: i64::MAX,
             quota: FetchQuota::new(config),
             throttled_until_ms: None,
+            dead_letters_moved_ms: i64::MIN,
         }
     }
 
@@ -89,7 +92,7 @@ impl Reads {
         if let Some(mut unqueued) =
             self.waiting.add(read, world.config.remote_log_reader_max_pending_tasks as usize, replicas)
         {
-            unqueued.turn_away(replicas, world);
+            unqueued.turn_away(self.dead_letters_moved_ms, replicas, world);
         }
     }
 
@@ -132,6 +135,9 @@ impl Reads {
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
+        if self.throttled_until_ms.is_some() && has_room(ClientKey::DEAD_LETTERS) {
+            self.dead_letters_moved_ms = world.now.mono_ms;
+        }
         self.waiting.take_next(has_room, self.throttled_until_ms.is_some())
     }
 
@@ -237,7 +243,7 @@ impl Reads {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let Some(RunningJob { query, read, .. }) = self.running.remove(&job) else { return };
+        let Some(RunningJob { client, query, read, .. }) = self.running.remove(&job) else { return };
         // The store has delivered these bytes, even if their fetch is over.
         let bytes = if let JobResult::Records(Ok(records)) = &result { records.bytes.len() } else { 0 };
         query.iter().for_each(|query| self.quota.end(query.bytes_max, bytes, world.now.mono_ms));
@@ -254,6 +260,9 @@ impl Reads {
             JobResult::Records(Ok(records)) => records,
             _ => return,
         };
+        if client == Some(ClientKey::DEAD_LETTERS) {
+            self.dead_letters_moved_ms = world.now.mono_ms;
+        }
         let query = query.expect("a job returns the result of its kind");
         let mut entry = partitions.get_mut(&key);
         entry.iter_mut().for_each(|entry| entry.read_failure = None);
@@ -282,7 +291,7 @@ impl Reads {
         let mut late: Vec<Read> = self.running.values_mut().filter_map(|job| job.read.take_if(is_due)).collect();
         late.extend(self.unloaded.extract_if(.., |read| is_due(read) || !read.is_awaited(replicas)));
         late.iter_mut().for_each(|read| read.time_out(replicas, world));
-        self.waiting.expire(replicas, world);
+        self.waiting.expire(self.dead_letters_moved_ms, replicas, world);
         for mut read in self.failed.extract_if(.., is_due) {
             read.answer(Err(ErrorCode::KafkaStorageError), replicas, world);
         }

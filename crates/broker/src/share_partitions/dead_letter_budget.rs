@@ -11,26 +11,41 @@ use crate::limits::{ClientKey, MemoryLedger};
 const MEMORY_BYTES_MAX: usize = 64 << 20;
 /// No read of a client begins while its operations may hold this much.
 const CLIENT_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
-/// Operations can wait for a remote store or another broker for many seconds. Beyond [`MEMORY_BYTES_MAX`], a client that holds nothing
-/// may therefore begin one read of at most this size, while fewer than [`RESERVE_CLIENTS`] hold memory.
+/// Remote reads can wait for a quota or a hung store for minutes, so they have this much of their own.
+const REMOTE_BYTES_MAX: usize = 16 << 20;
+/// Operations can wait for another broker for many seconds. Beyond [`MEMORY_BYTES_MAX`], a client that holds nothing may therefore begin
+/// one read of at most this size, while fewer than [`RESERVE_CLIENTS`] hold memory or all hold less than twice the limit.
 const RESERVE_READ_BYTES: usize = 4 << 20;
 const RESERVE_CLIENTS: usize = 16;
-/// A client's turn ends after this many reads, or when it reaches [`CLIENT_BYTES_MAX`].
+/// A client's turn ends after one remote read, after this many local ones, or when it reaches [`CLIENT_BYTES_MAX`].
 const TURN_READS: u64 = 16;
 /// A client's turn on the worker ends after this many bytes, to which each encoding adds [`ENCODING_BYTES_MIN`] at least.
 const TURN_BYTES: usize = 8 << 20;
 const ENCODING_BYTES_MIN: usize = 64 << 10;
 
-/// Memory belongs to an operation and not to its share partition, because the operation keeps it after an unload.
-///
-/// Invariant: `reserved` holds the sum of `reservations`.
+/// The place of the originals that a read asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tier {
+    Local,
+    Remote,
+}
+
 #[derive(Default)]
-pub(super) struct DeadLetterBudget {
+struct Pool {
     reserved: MemoryLedger,
-    /// The client and the bytes of each running operation, by its id.
-    reservations: BTreeMap<u64, (ClientKey, usize)>,
     /// The share partitions that wait for memory, each with the size of its read.
     waiting: ClientQueues<(CacheKey, usize)>,
+}
+
+/// Memory belongs to an operation and not to its share partition, because the operation keeps it after an unload.
+///
+/// Invariant: the pools hold the sum of `reservations`.
+#[derive(Default)]
+pub(super) struct DeadLetterBudget {
+    /// By [`Tier`]. Encodings and produce requests draw on the local pool.
+    pools: [Pool; 2],
+    /// The pool, the client and the bytes of each running operation, by its id.
+    reservations: BTreeMap<u64, (Tier, ClientKey, usize)>,
     /// These no longer wait. One pass removes them all, because thousands can be unloaded at once.
     withdrawn: BTreeSet<CacheKey>,
     reads: u64,
@@ -46,18 +61,24 @@ impl DeadLetterBudget {
         can_encode || !self.withdrawn.is_empty() || self.next_client().is_some()
     }
 
-    fn next_client(&self) -> Option<ClientKey> {
+    /// A remote read needs room in both pools, because its records move to the local one.
+    fn next_client(&self) -> Option<(Tier, ClientKey)> {
+        let [local, remote] = &self.pools;
+        let total = local.reserved.total();
+        let has_reserve = local.reserved.clients() < RESERVE_CLIENTS || total < 2 * MEMORY_BYTES_MAX;
         let has_room =
-            |(client, queue): &(ClientKey, &VecDeque<(CacheKey, usize)>)| match self.reserved.held_by(*client) {
-                held if self.reserved.total() < MEMORY_BYTES_MAX => held < CLIENT_BYTES_MAX,
-                held => held == 0 && queue[0].1 <= RESERVE_READ_BYTES && self.reserved.clients() < RESERVE_CLIENTS,
+            |(client, queue): &(ClientKey, &VecDeque<(CacheKey, usize)>)| match local.reserved.held_by(*client) {
+                held if total < MEMORY_BYTES_MAX => held < CLIENT_BYTES_MAX,
+                held => held == 0 && queue[0].1 <= RESERVE_READ_BYTES && has_reserve,
             };
-        self.waiting.iter().find(has_room).map(|(client, _)| client)
+        let next_of = |tier: Tier| Some((tier, self.pools[tier as usize].waiting.iter().find(has_room)?.0));
+        let next_remote = (remote.reserved.total() < REMOTE_BYTES_MAX).then(|| next_of(Tier::Remote));
+        next_remote.flatten().or_else(|| next_of(Tier::Local))
     }
 
-    pub fn wait(&mut self, client: ClientKey, key: CacheKey, bytes: usize) {
+    pub fn wait(&mut self, tier: Tier, client: ClientKey, key: CacheKey, bytes: usize) {
         self.remove_withdrawn();
-        self.waiting.update(client, |queue| queue.push_back((key, bytes)));
+        self.pools[tier as usize].waiting.update(client, |queue| queue.push_back((key, bytes)));
     }
 
     pub fn stop_waiting(&mut self, key: CacheKey) {
@@ -67,32 +88,38 @@ impl DeadLetterBudget {
     fn remove_withdrawn(&mut self) {
         if !self.withdrawn.is_empty() {
             let withdrawn = std::mem::take(&mut self.withdrawn);
-            self.waiting.retain(|(key, _)| !withdrawn.contains(key));
+            self.pools.iter_mut().for_each(|pool| pool.waiting.retain(|(key, _)| !withdrawn.contains(key)));
         }
     }
 
     /// Returns the next share partition that may begin a read.
-    pub fn admit(&mut self) -> Option<CacheKey> {
+    pub fn admit(&mut self) -> Option<(Tier, CacheKey)> {
         self.remove_withdrawn();
-        let client = self.next_client()?;
-        self.reads += 1;
-        if self.reads.is_multiple_of(TURN_READS) {
-            self.waiting.end_turn(client);
+        let (tier, client) = self.next_client()?;
+        let waiting = &mut self.pools[tier as usize].waiting;
+        self.reads += u64::from(tier == Tier::Local);
+        if tier == Tier::Remote || self.reads.is_multiple_of(TURN_READS) {
+            waiting.end_turn(client);
         }
-        self.waiting.update(client, VecDeque::pop_front).map(|(key, _)| key)
+        waiting.update(client, VecDeque::pop_front).map(|(key, _)| (tier, key))
     }
 
     pub fn reserve(&mut self, client: ClientKey, operation: u64, bytes: usize) {
-        self.reserved.add(client, bytes);
-        if self.reserved.held_by(client) >= CLIENT_BYTES_MAX {
-            self.waiting.end_turn(client);
+        self.reserve_in(Tier::Local, client, operation, bytes);
+    }
+
+    pub fn reserve_in(&mut self, tier: Tier, client: ClientKey, operation: u64, bytes: usize) {
+        let Pool { reserved, waiting } = &mut self.pools[tier as usize];
+        reserved.add(client, bytes);
+        if reserved.held_by(client) >= CLIENT_BYTES_MAX {
+            waiting.end_turn(client);
         }
-        self.reservations.insert(operation, (client, bytes));
+        self.reservations.insert(operation, (tier, client, bytes));
     }
 
     pub fn release(&mut self, operation: u64) {
-        if let Some((client, bytes)) = self.reservations.remove(&operation) {
-            self.reserved.remove(client, bytes);
+        if let Some((tier, client, bytes)) = self.reservations.remove(&operation) {
+            self.pools[tier as usize].reserved.remove(client, bytes);
         }
         self.running_encoding.take_if(|running| *running == operation);
     }
@@ -111,14 +138,15 @@ impl DeadLetterBudget {
 
     pub fn count_encoding(&mut self, operation: u64, bytes: usize) {
         self.turn_bytes += bytes.max(ENCODING_BYTES_MIN);
-        if let Some((client, _)) = self.reservations.get(&operation).filter(|_| self.turn_bytes >= TURN_BYTES) {
+        if let Some((_, client, _)) = self.reservations.get(&operation).filter(|_| self.turn_bytes >= TURN_BYTES) {
             self.encodings.end_turn(*client);
             self.turn_bytes = 0;
         }
     }
 
     pub fn check(&self, is_running: impl Fn(&u64) -> bool) {
-        assert_eq!(self.reservations.values().map(|(_, bytes)| bytes).sum::<usize>(), self.reserved.total());
+        let total: usize = self.pools.iter().map(|pool| pool.reserved.total()).sum();
+        assert_eq!(self.reservations.values().map(|(.., bytes)| bytes).sum::<usize>(), total);
         assert!(self.reservations.keys().all(is_running), "a reservation ends with its operation");
     }
 }
@@ -149,11 +177,28 @@ mod tests {
     fn a_partition_that_is_unloaded_loses_its_place() {
         let (mut budget, client) = (DeadLetterBudget::default(), ClientKey::default());
         let key = |group| (PartitionKey::new(Default::default(), 0), group);
-        (0..3).for_each(|group| budget.wait(client, key(group), 1));
+        (0..3).for_each(|group| budget.wait(Tier::Local, client, key(group), 1));
         (0..2).for_each(|group| budget.stop_waiting(key(group)));
-        budget.wait(client, key(0), 1);
-        assert_eq!(std::iter::from_fn(|| budget.admit()).collect::<Vec<_>>(), [key(2), key(0)]);
+        budget.wait(Tier::Local, client, key(0), 1);
+        assert_eq!(std::iter::from_fn(|| Some(budget.admit()?.1)).collect::<Vec<_>>(), [key(2), key(0)]);
         assert!(!budget.has_work());
+    }
+
+    #[test]
+    fn the_waiting_operations_of_many_clients_leave_room_for_a_local_read() {
+        let client = |group: u64| ClientKey::of(None, [127, 0, 0, (group % 16) as u8].into());
+        let key = |group| (PartitionKey::new(Default::default(), 0), group);
+        for (tier, expected) in [(Tier::Remote, 16), (Tier::Local, 64)] {
+            let (mut budget, mut admitted) = (DeadLetterBudget::default(), 0);
+            (0..80).for_each(|group| budget.wait(tier, client(group), key(group), 1 << 20));
+            while let Some((_, (_, group))) = budget.admit() {
+                budget.reserve_in(tier, client(group), group, 1 << 20);
+                admitted += 1;
+            }
+            assert!((expected..expected + 16).contains(&admitted), "{admitted}");
+            budget.wait(Tier::Local, ClientKey::default(), key(80), 1 << 20);
+            assert_eq!(budget.admit(), Some((Tier::Local, key(80))));
+        }
     }
 
     #[test]
@@ -163,17 +208,17 @@ mod tests {
         let (small, large) = (1 << 20, MEMORY_BYTES_MAX);
         for (bytes, light_bytes, expected_waits) in [(small, large, 0), (large, small, 0), (large, large, 2)] {
             let mut budget = DeadLetterBudget::default();
-            (1..1_000).for_each(|group| budget.wait(heavy, key(group), bytes));
-            while let Some((_, group)) = budget.admit() {
+            (1..1_000).for_each(|group| budget.wait(Tier::Local, heavy, key(group), bytes));
+            while let Some((_, (_, group))) = budget.admit() {
                 budget.reserve(heavy, group, bytes);
             }
             assert!(!budget.has_work());
-            budget.wait(light, key(0), light_bytes);
+            budget.wait(Tier::Local, light, key(0), light_bytes);
             let mut waits = 0;
             loop {
                 match budget.admit() {
-                    Some((_, 0)) => break,
-                    Some((_, group)) => budget.reserve(heavy, group, bytes),
+                    Some((_, (_, 0))) => break,
+                    Some((_, (_, group))) => budget.reserve(heavy, group, bytes),
                     None => {
                         waits += 1;
                         budget.release(waits);

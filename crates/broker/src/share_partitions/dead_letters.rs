@@ -17,6 +17,7 @@ use protocol::wire::Records;
 use protocol::{Offset, PartitionKey};
 use storage::{LoadedRecords, ReadAnswer, RecordQuery};
 
+use super::dead_letter_budget::Tier;
 use super::dead_letter_records::{self, DeadLetters, Format, Originals};
 use super::dead_letter_topic::{Obstacle, Target};
 use super::{CacheKey, OperationKind, Outcome, SharePartitions};
@@ -35,6 +36,8 @@ const OUTAGE_GAP_MS: i64 = 600_000;
 pub(crate) const PRODUCE_TIMEOUT_MS: i32 = 20_000;
 /// Once reads have failed for this long, the dead letters of unreadable originals get only headers.
 const READ_PATIENCE_MS: i64 = 60_000;
+/// A failed remote read takes seconds, so each one gives up on this many times the offsets of the one before.
+const REMOTE_SKIP_FACTOR: i64 = 8;
 const READ_BYTES: u32 = 1 << 20;
 
 #[derive(Default)]
@@ -43,7 +46,10 @@ enum Step {
     Idle,
     /// The share partition waits for memory.
     Waiting,
-    Reading,
+    /// If the read fails for good, it gives up on the offsets below `skip_end` at most.
+    Reading {
+        skip_end: Offset,
+    },
     /// A worker encodes the first of the dead letters that begin at these offsets.
     Encoding {
         starts: Vec<Offset>,
@@ -87,8 +93,8 @@ pub(super) struct DeadLetterQueue {
     unreadable_since_ms: Option<i64>,
     /// The end of the latest read.
     last_read_ms: i64,
-    /// The log has reported that dead letters lose their values, and no read has succeeded since.
-    has_warned: bool,
+    /// The number of offsets whose originals the latest read has given up on.
+    skipped: i64,
     /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
     large_batch_bytes: usize,
 }
@@ -108,7 +114,7 @@ impl DeadLetterQueue {
 
     pub fn push(&mut self, &FailedRecords { offsets, delivery_count, cause, .. }: &FailedRecords) {
         if self.is_empty() {
-            self.unreadable_since_ms = None;
+            (self.unreadable_since_ms, self.skipped) = (None, 0);
         }
         self.letters.insert(offsets.start, DeadLetters { offsets, delivery_count, cause });
     }
@@ -155,7 +161,7 @@ impl SharePartitions {
         if matches!(queue.step, Step::Idle) && !queue.letters.is_empty() {
             queue.step = Step::Waiting;
             let client = cached.client;
-            self.dead_letter_budget.wait(client, key, self.read_reservation(key, world));
+            self.dead_letter_budget.wait(Tier::Local, client, key, self.read_reservation(key, world));
         }
     }
 
@@ -170,8 +176,8 @@ impl SharePartitions {
 
     /// Begins the reads that there is memory for, and the next encoding.
     pub(super) fn admit_dead_letters(&mut self, replicas: &mut Replicas, world: &World<'_>) {
-        while let Some(key) = self.dead_letter_budget.admit() {
-            self.read_originals(key, replicas, world);
+        while let Some((tier, key)) = self.dead_letter_budget.admit() {
+            self.read_originals(key, tier, replicas, world);
         }
         while let Some((id, work)) = self.dead_letter_budget.begin_encoding() {
             match self.is_wanted(&self.operations[&id]) {
@@ -200,7 +206,7 @@ impl SharePartitions {
     }
 
     /// A group that copies nothing reads the log too, because only the log says which offsets have records.
-    fn read_originals(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
+    fn read_originals(&mut self, key: CacheKey, admitted: Tier, replicas: &mut Replicas, world: &World<'_>) {
         self.finish_step(key);
         if self.target_or_fail(key, world).is_none() {
             return;
@@ -209,6 +215,11 @@ impl SharePartitions {
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
         let (client, queue, log) = (cached.client, &mut cached.dead_letters, partition.log());
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
+        let remote_end = Some(log.remote_head()).filter(|head| head.contains(&offset)).map(|head| head.end);
+        if remote_end.is_some() && admitted == Tier::Local {
+            queue.step = Step::Waiting;
+            return self.dead_letter_budget.wait(Tier::Remote, client, key, bytes);
+        }
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
         let upto = if queue.unreadable_since_ms.is_some() { Offset::MAX } else { end };
         let query = RecordQuery { offset, upto, bytes_max: READ_BYTES, with_aborted: false, with_bytes: true };
@@ -217,11 +228,13 @@ impl SharePartitions {
             queue.unreadable_since_ms = None;
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
-        queue.step = Step::Reading;
+        // The next local record may be intact.
+        let skip_end = remote_end.map_or(offset, |end| end.min(offset + queue.skipped * REMOTE_SKIP_FACTOR));
+        queue.step = Step::Reading { skip_end: skip_end.max(offset + 1) };
         // The read holds memory that all groups share, so it must not wait behind a client's fetches.
         let read = (OperationKind::ReadDeadLetters(offset), query);
         let id = self.begin_read(key, read, ClientKey::DEAD_LETTERS, replicas, world);
-        self.dead_letter_budget.reserve(client, id, bytes);
+        self.dead_letter_budget.reserve_in(admitted, client, id, bytes);
     }
 
     /// `offset` is where the read began.
@@ -231,7 +244,7 @@ impl SharePartitions {
         result: Result<ReadAnswer, ErrorCode>,
         world: &World<'_>,
     ) {
-        let Some((_, queue)) = self.finish_step(key) else { return };
+        let Some((Step::Reading { skip_end }, queue)) = self.finish_step(key) else { return };
         let waited_ms = world.now.mono_ms - std::mem::replace(&mut queue.last_read_ms, world.now.mono_ms);
         if queue.letters.keys().next() != Some(&offset) {
             // An earlier dead letter has arrived meanwhile.
@@ -256,7 +269,7 @@ impl SharePartitions {
             _ => None,
         };
         let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
-        let has_warned = std::mem::take(&mut queue.has_warned);
+        let has_warned = std::mem::take(&mut queue.skipped) > 0;
         let originals = match log.filter(|log| !log.is_empty()) {
             Some(log) => Originals::Batches(log),
             None => {
@@ -264,7 +277,7 @@ impl SharePartitions {
                 if may_pass && world.now.mono_ms - since_ms < READ_PATIENCE_MS {
                     return queue.back_off(since_ms, world.now.mono_ms);
                 }
-                queue.has_warned = true;
+                queue.skipped = skip_end - offset;
                 if !has_warned {
                     let ((group, topic), partition) = (self.names(key), key.0.partition);
                     tracing::warn!(
@@ -275,8 +288,7 @@ impl SharePartitions {
                         "dead letters get only headers, because their originals cannot be read"
                     );
                 }
-                // The next record may be intact.
-                Originals::Unavailable { end: offset + 1 }
+                Originals::Unavailable { end: skip_end }
             }
         };
         self.encode_dead_letters(key, originals, world);

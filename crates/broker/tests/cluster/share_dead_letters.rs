@@ -413,3 +413,27 @@ fn a_dead_letter_keeps_its_value_while_the_remote_fetch_quota_delays_it() {
     cluster.run(30_000);
     assert_eq!(cluster.dead_letter_sizes(), [Some(150)]);
 }
+
+#[test]
+fn dead_letters_leave_their_partition_soon_after_the_first_minute_of_a_remote_outage() {
+    for is_hung in [false, true] {
+        let (mut cluster, topic) = share_fetch::queue_with(3, tiered::SETTINGS, 1, &tiered::TIERED);
+        for _ in 0..20 {
+            let mut batch = BatchBuilder::new(BatchSpec::default());
+            (0..20).for_each(|_| batch.append(cluster.now.wall_ms, None, Some(b"job"), &[]));
+            cluster.produce_batch(cluster.leader(topic), PartitionKey::new(topic, 0), batch.build(), -1);
+        }
+        cluster.set("local.retention.ms", "1");
+        cluster.await_local_start(topic, 400);
+        cluster.copy_dead_letters(&[]);
+        let mut consumer = cluster.share_consumer("a", topic);
+        while cluster.share_fetch(&mut consumer, 500, &[]).acquired.last().expect("there are records").1 < 399 {}
+        cluster.store.set_fault(remote::mem::FaultMode::Unavailable);
+        cluster.is_store_hung = is_hung;
+        assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(0, 399, REJECT)]).acknowledge_error, 0);
+        cluster.run(50_000);
+        assert_eq!(cluster.dead_letter_sizes(), []);
+        cluster.run(80_000);
+        assert_eq!(cluster.dead_letter_sizes(), [None; 400]);
+    }
+}
