@@ -155,6 +155,10 @@ pub(crate) fn resume(
 ) -> Handled {
     let request = decode_with_names(call, body)?;
     Ok(match outcome {
+        // Other requests have passed the first check meanwhile.
+        Ok(_) if reached_limit(call, &request.group_id, coordinators).is_some() => {
+            refuse(call, &request, ErrorCode::CoordinatorLoadInProgress)
+        }
         Ok(guard) => {
             let topics = topics_of(call, &request);
             commit_txn_offsets(call, body, (&request, &topics), VerificationGuard(Some(guard.0)), coordinators)

@@ -1,52 +1,49 @@
-//! The transactions whose marker is committed, and whose offsets are not all applied yet. One transaction can have millions, so
-//! they are applied in steps. The others stay pending meanwhile, as if the marker had come later.
-//!
-//! DIFFERS: Kafka applies all offsets of a transaction at once. Zwirn applies 256 in each millisecond, and a reader that does not ask
-//! for stable offsets can see a part of them.
+//! The transactions whose marker is committed, and whose offsets are still among the pending ones. One transaction can have millions, so
+//! they move in steps. Readers look up their outcome here meanwhile, and see all of them at once.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use super::GroupPartition;
 use crate::machine::Ticket;
 
-/// All shards of a broker can take their steps in the same turn.
+/// This many offsets move in each millisecond. All shards of a broker can take their steps in the same turn.
 const STEP_OFFSETS: usize = 256;
-/// Producers take turns after this many offsets.
-const TURN_OFFSETS: usize = 32;
-/// A load has no timers, so each replayed record allows this many offsets instead.
-const OFFSETS_PER_RECORD: usize = 2;
 
-pub(super) struct Ending {
-    pub commit: bool,
-    /// Later writes belong to the producer's next transaction.
-    pub before: Ticket,
-    /// The group and the partition that were looked at last.
-    pub cursor: Option<GroupPartition>,
-}
-
-/// Invariant: `order` lists each key of `by_producer` once, and no producer's queue is empty.
 #[derive(Default)]
 pub(super) struct Endings {
-    by_producer: BTreeMap<i64, VecDeque<Ending>>,
-    order: VecDeque<i64>,
+    /// Whether a transaction has committed, by its producer id and the first ticket behind its marker.
+    outcomes: BTreeMap<(i64, Ticket), bool>,
     /// The offsets of the current step so far.
     spent: usize,
     next_step_ms: i64,
 }
 
 impl Endings {
-    pub fn add(&mut self, producer_id: i64, commit: bool, before: Ticket) {
-        let queue = self.by_producer.entry(producer_id).or_default();
-        self.order.extend(queue.is_empty().then_some(producer_id));
-        queue.push_back(Ending { commit, before, cursor: None });
+    pub fn is_empty(&self) -> bool {
+        self.outcomes.is_empty()
     }
 
-    pub fn contains(&self, producer_id: i64) -> bool {
-        self.by_producer.contains_key(&producer_id)
+    /// The first marker behind a write decides it.
+    pub fn add(&mut self, producer_id: i64, before: Ticket, commit: bool) {
+        self.outcomes.entry((producer_id, before)).or_insert(commit);
+    }
+
+    pub fn remove(&mut self, producer_id: i64, before: Ticket) {
+        self.outcomes.remove(&(producer_id, before));
+    }
+
+    /// Returns whether the transaction of a write has committed, or `None` if it is open.
+    pub fn outcome(&self, producer_id: i64, written: Ticket) -> Option<bool> {
+        let mut later = self.outcomes.range((producer_id, Ticket(written.0 + 1))..=(producer_id, Ticket(u64::MAX)));
+        later.next().map(|(_, commit)| *commit)
+    }
+
+    /// Returns the oldest transaction of this producer, or else of another.
+    pub fn next(&self, producer_id: i64) -> Option<(i64, Ticket)> {
+        self.outcomes.range((producer_id, Ticket(0))..).chain(&self.outcomes).next().map(|(key, _)| *key)
     }
 
     pub fn next_deadline(&self) -> i64 {
-        if self.order.is_empty() { i64::MAX } else { self.next_step_ms }
+        if self.is_empty() { i64::MAX } else { self.next_step_ms }
     }
 
     /// Begins the next step if it is due.
@@ -56,23 +53,10 @@ impl Endings {
         }
     }
 
-    pub fn on_replayed_record(&mut self) {
-        self.spent = self.spent.saturating_sub(OFFSETS_PER_RECORD);
-    }
-
-    /// Uses the rest of the step. `apply` looks at up to the given number of a transaction's offsets, and returns how many there were.
-    pub fn run(&mut self, mut apply: impl FnMut(i64, &mut Ending, usize) -> usize) {
-        while self.spent < STEP_OFFSETS
-            && let Some(producer_id) = self.order.pop_front()
-        {
-            let queue = self.by_producer.get_mut(&producer_id).expect("the order lists it");
-            let count = apply(producer_id, &mut queue[0], TURN_OFFSETS);
-            self.spent += count;
-            queue.pop_front_if(|_| count < TURN_OFFSETS);
-            match queue.is_empty() {
-                true => _ = self.by_producer.remove(&producer_id),
-                false => self.order.push_back(producer_id),
-            }
-        }
+    /// Returns whether the current step has room for one more offset, and counts it.
+    pub fn spend(&mut self) -> bool {
+        let has_room = !self.is_empty() && self.spent < STEP_OFFSETS;
+        self.spent += usize::from(has_room);
+        has_room
     }
 }

@@ -24,8 +24,6 @@ use crate::events::Commit;
 use crate::footprint::ChangedGroups;
 use crate::machine::Ticket;
 
-type GroupPartition = (String, TopicPartition);
-
 /// Invariants: every group in `committed` has at least one offset; the tickets in `timeouts` increase.
 #[derive(Default)]
 pub(crate) struct OffsetStore {
@@ -39,7 +37,23 @@ pub(crate) struct OffsetStore {
 
 impl OffsetStore {
     pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
-        self.committed.get(group)?.get(topic, partition)
+        let moved = self.committed.get(group).and_then(|offsets| offsets.get(topic, partition));
+        if self.endings.is_empty() {
+            return moved;
+        }
+        let unmoved = self.pending_outcomes(group, topic, partition).filter(|(outcome, _)| *outcome == Some(true));
+        unmoved.map(|(_, offset)| offset).chain(moved).max_by_key(|offset| offset.written)
+    }
+
+    /// Unlike [`OffsetStore::of_group`], this includes the offsets of committed transactions that have not moved yet.
+    pub fn all_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+        let has_unmoved = !self.endings.is_empty() && self.pending.has_group(group);
+        let merged = has_unmoved.then(|| {
+            let all = self.of_group(group).chain(self.pending.of_group(group));
+            let partitions = BTreeSet::from_iter(all.map(|(topic, partition, _)| (topic, partition))).into_iter();
+            Vec::from_iter(partitions.filter_map(|(topic, p)| Some((topic, p, self.get(group, topic, p)?))))
+        });
+        merged.into_iter().flatten().chain(self.of_group(group).take_while(move |_| !has_unmoved))
     }
 
     pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {

@@ -1,90 +1,111 @@
-//! The offsets of open transactions. They are invisible until the transaction's commit marker is in the log.
+//! The offsets of open transactions, and those of ended ones that have not moved yet.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Range;
 
-use super::{CommittedOffset, GroupPartition, TopicPartition};
+use super::{CommittedOffset, TopicPartition};
 use crate::footprint::of_map;
 use crate::machine::Ticket;
 
-/// Invariant: `by_producer` indexes exactly the entries of `by_group`, and no inner collection is empty.
+/// One write of one partition's offset. The order of the fields is that of the index.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PendingKey {
+    pub producer_id: i64,
+    pub written: Ticket,
+    pub group: String,
+    pub partition: TopicPartition,
+}
+
+/// Invariant: `by_producer` indexes exactly the offsets of `by_group`, and no inner collection is empty.
 #[derive(Default)]
 pub(super) struct PendingOffsets {
     /// Each group's offsets by partition and producer id, in the order of their writes. The last one counts, but the log may still
     /// refuse it.
     by_group: BTreeMap<String, BTreeMap<(TopicPartition, i64), Vec<CommittedOffset>>>,
-    by_producer: BTreeMap<i64, BTreeMap<String, BTreeSet<TopicPartition>>>,
+    by_producer: BTreeSet<PendingKey>,
 }
 
 impl PendingOffsets {
-    pub fn put(
-        &mut self,
-        producer_id: i64,
-        group: &str,
-        key: TopicPartition,
-        offset: CommittedOffset,
-        is_committed: impl Fn(Ticket) -> bool,
-    ) {
-        self.by_producer.entry(producer_id).or_default().entry(group.to_owned()).or_default().insert(key.clone());
+    pub fn put(&mut self, mut key: PendingKey, offset: CommittedOffset, is_committed: impl Fn(Ticket) -> bool) {
+        self.by_producer.insert(key.clone());
         let versions = self
             .by_group
-            .entry(group.to_owned())
+            .entry(key.group.clone())
             .or_default()
-            .entry((key, producer_id))
+            .entry((key.partition.clone(), key.producer_id))
             .or_insert_with(|| Vec::with_capacity(1));
         versions.pop_if(|last| last.written == offset.written);
         versions.push(offset);
-        versions.drain(..versions.partition_point(|version| is_committed(version.written)).saturating_sub(1));
+        let count = versions.partition_point(|version| is_committed(version.written)).saturating_sub(1);
+        for replaced in versions.drain(..count) {
+            key.written = replaced.written;
+            self.by_producer.remove(&key);
+        }
         versions.shrink_to(2 * versions.len());
     }
 
-    /// Removes the offsets whose tickets `is_wanted` accepts, and returns the last.
-    pub fn remove_if(
-        &mut self,
-        group: &str,
-        entry: &(TopicPartition, i64),
-        is_wanted: impl Fn(Ticket) -> bool,
-    ) -> Option<CommittedOffset> {
-        let offsets = self.by_group.get_mut(group)?;
-        let versions = offsets.get_mut(entry)?;
-        let removed = versions.extract_if(.., |offset| is_wanted(offset.written)).last();
-        if !versions.is_empty() {
-            return removed;
+    /// The key must exist.
+    pub fn remove(&mut self, key: &PendingKey) -> CommittedOffset {
+        self.by_producer.remove(key);
+        let entry = (key.partition.clone(), key.producer_id);
+        let offsets = self.by_group.get_mut(&key.group).expect("the group has the key");
+        let versions = offsets.get_mut(&entry).expect("the partition has the key");
+        let removed = versions.remove(versions.partition_point(|version| version.written < key.written));
+        if versions.is_empty() {
+            offsets.remove(&entry);
         }
-        offsets.remove(entry);
         if offsets.is_empty() {
-            self.by_group.remove(group);
-        }
-        let groups = self.by_producer.get_mut(&entry.1).expect("the index has every entry");
-        if groups.get_mut(group).is_some_and(|keys| keys.remove(&entry.0) && keys.is_empty()) {
-            groups.remove(group);
-        }
-        if groups.is_empty() {
-            self.by_producer.remove(&entry.1);
+            self.by_group.remove(&key.group);
         }
         removed
     }
 
+    /// Returns the producer's first offset among the writes in `tickets`.
+    pub fn first_of(&self, producer_id: i64, tickets: Range<Ticket>) -> Option<PendingKey> {
+        let (group, partition) = (String::new(), (String::new(), i32::MIN));
+        let first =
+            self.by_producer.range(PendingKey { producer_id, written: tickets.start, group, partition }..).next();
+        first.filter(|key| key.producer_id == producer_id && key.written < tickets.end).cloned()
+    }
+
+    /// Returns the producer's oldest offset for the group and the partition of `key`.
+    pub fn oldest_like(&self, key: &PendingKey) -> Option<PendingKey> {
+        let versions = self.by_group.get(&key.group)?.get(&(key.partition.clone(), key.producer_id))?;
+        Some(PendingKey { written: versions[0].written, ..key.clone() })
+    }
+
     /// Removes the offsets of a write that the log refused.
-    pub fn withdraw(&mut self, producer_id: i64, group: &str, written: Ticket) {
-        let keys = self.by_producer.get(&producer_id).and_then(|groups| groups.get(group));
-        for key in keys.cloned().unwrap_or_default() {
-            self.remove_if(group, &(key, producer_id), |ticket| ticket == written);
+    pub fn withdraw(&mut self, producer_id: i64, written: Ticket) {
+        while let Some(key) = self.first_of(producer_id, written..Ticket(written.0 + 1)) {
+            self.remove(&key);
         }
     }
 
-    fn entries_of(&self, group: &str, topic: &str, partition: i32) -> impl Iterator<Item = &(TopicPartition, i64)> {
+    /// Returns the producer ids that have offsets for a partition, each with those offsets.
+    pub fn of_partition(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: i32,
+    ) -> impl Iterator<Item = (i64, &[CommittedOffset])> + use<'_> {
         let entry = move |producer_id| ((topic.to_owned(), partition), producer_id);
         let range = self.by_group.get(group).map(|offsets| offsets.range(entry(i64::MIN)..=entry(i64::MAX)));
-        range.into_iter().flatten().map(|(entry, _)| entry)
+        range.into_iter().flatten().map(|((_, producer_id), versions)| (*producer_id, &versions[..]))
     }
 
     /// Removes the pending offsets that were written before a deletion. A later non-transactional commit does not
     /// remove them: readers of stable offsets still wait until the transaction ends.
     pub fn delete(&mut self, group: &str, topic: &str, partition: i32, written: Ticket) {
-        for entry in self.entries_of(group, topic, partition).cloned().collect::<Vec<_>>() {
-            self.remove_if(group, &entry, |ticket| ticket < written);
+        let mut keys = Vec::new();
+        for (producer_id, versions) in self.of_partition(group, topic, partition) {
+            keys.extend(versions.iter().take_while(|version| version.written < written).map(|version| PendingKey {
+                producer_id,
+                written: version.written,
+                group: group.to_owned(),
+                partition: (topic.to_owned(), partition),
+            }));
         }
+        keys.iter().rev().for_each(|key| _ = self.remove(key));
     }
 
     pub fn delete_group(&mut self, group: &str, written: Ticket) {
@@ -94,19 +115,19 @@ impl PendingOffsets {
     }
 
     pub fn has(&self, group: &str, topic: &str, partition: i32) -> bool {
-        self.entries_of(group, topic, partition).next().is_some()
+        self.of_partition(group, topic, partition).next().is_some()
     }
 
     pub fn group_ids(&self) -> impl Iterator<Item = &String> {
         self.by_group.keys()
     }
 
-    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
         let offsets = self.by_group.get(group).into_iter().flatten();
         offsets.flat_map(|(((topic, partition), _), all)| all.iter().map(|offset| (topic.as_str(), *partition, offset)))
     }
 
-    /// Each offset counts as if its producer had no other, because the index then takes the most.
+    /// Each offset counts generously, for its entries in both collections.
     pub fn bytes_of(&self, group: &str) -> usize {
         let Some(offsets) = self.by_group.get(group) else { return 0 };
         let of_entry = |(topic, _, offset): (&str, i32, &CommittedOffset)| {
@@ -127,27 +148,12 @@ impl PendingOffsets {
         self.by_group.get(group).into_iter().flat_map(BTreeMap::keys).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Returns the producer's first `count` groups and partitions behind `cursor`.
-    pub fn keys_after(&self, producer_id: i64, cursor: Option<&GroupPartition>, count: usize) -> Vec<GroupPartition> {
-        let from = cursor.map_or(Unbounded, |(group, _)| Included(group));
-        let groups = self.by_producer.get(&producer_id).map(|groups| groups.range::<String, _>((from, Unbounded)));
-        let keys = groups.into_iter().flatten().flat_map(|(group, keys)| {
-            let from = cursor.filter(|(of, _)| of == group).map_or(Unbounded, |(_, key)| Excluded(key));
-            keys.range((from, Unbounded)).map(|key| (group.clone(), key.clone()))
-        });
-        keys.take(count).collect()
-    }
-
     pub fn check(&self) {
-        let mut indexed = 0;
-        for (producer_id, groups) in &self.by_producer {
-            assert!(!groups.is_empty(), "producer {producer_id} has an entry without groups");
-            for (group, keys) in groups {
-                assert!(!keys.is_empty(), "producer {producer_id} has an entry without offsets");
-                assert!(keys.iter().all(|key| self.by_group[group].contains_key(&(key.clone(), *producer_id))));
-                indexed += keys.len();
-            }
+        for PendingKey { producer_id, written, group, partition } in &self.by_producer {
+            let versions = &self.by_group[group][&(partition.clone(), *producer_id)];
+            assert!(versions.iter().any(|version| version.written == *written), "the index has a removed offset");
         }
-        assert_eq!(indexed, self.by_group.values().map(BTreeMap::len).sum::<usize>(), "the index lacks offsets");
+        let count: usize = self.by_group.values().flat_map(BTreeMap::values).map(Vec::len).sum();
+        assert_eq!(self.by_producer.len(), count, "the index lacks offsets");
     }
 }

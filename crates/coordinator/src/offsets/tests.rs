@@ -1,6 +1,7 @@
 //! Transactional offsets and commit timeouts, tested through the shard.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use protocol::error::ErrorCode;
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -18,16 +19,7 @@ fn shard() -> GroupShard {
 }
 
 fn in_transaction(shard: &mut GroupShard, producer_id: i64, offset: i64) {
-    let partition = TxnOffsetCommitRequestPartition { committed_offset: offset, ..Default::default() };
-    let topic = TxnOffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..Default::default() };
-    let request = TxnOffsetCommitRequest {
-        group_id: "g".into(),
-        producer_id,
-        generation_id: -1,
-        topics: vec![topic],
-        ..Default::default()
-    };
-    shard.commit_in_transaction((&request, 5), &|_, _| Ok(Uuid::ZERO), VerificationGuard(Some(7)), Token(0), NOW);
+    many_in_transaction(shard, producer_id, 0..1, offset);
 }
 
 fn without_transaction(shard: &mut GroupShard, offset: i64) {
@@ -212,34 +204,60 @@ fn refused_commits_leave_the_offset_that_their_transaction_already_had() {
     assert_eq!(offset(&shard), Some(5));
 }
 
-/// The producer's next transaction writes twice and aborts before the first one's turn has come.
-#[test]
-fn a_large_transaction_is_applied_in_steps_and_keeps_its_offsets_meanwhile() {
-    let mut shard = shard();
-    let partition = |partition_index| TxnOffsetCommitRequestPartition { partition_index, ..Default::default() };
-    let partitions = (0..1_000).map(partition).collect();
+fn many_in_transaction(shard: &mut GroupShard, producer_id: i64, partitions: Range<i32>, committed_offset: i64) {
+    let partition =
+        |partition_index| TxnOffsetCommitRequestPartition { partition_index, committed_offset, ..Default::default() };
+    let partitions = partitions.map(partition).collect();
     let topics = vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }];
-    let request = TxnOffsetCommitRequest {
-        group_id: "a".into(),
-        producer_id: 1,
-        generation_id: -1,
-        topics,
-        ..Default::default()
-    };
+    let request =
+        TxnOffsetCommitRequest { group_id: "g".into(), producer_id, generation_id: -1, topics, ..Default::default() };
     shard.commit_in_transaction((&request, 5), &|_, _| Ok(Uuid::ZERO), VerificationGuard(Some(7)), Token(0), NOW);
-    in_transaction(&mut shard, 1, 10);
-    settle(&mut shard);
-    end(&mut shard, 1, true);
-    assert_eq!((shard.offset_count(), shard.is_unstable("g", "t", 0)), (256, true));
-    for offset in [20, 30] {
-        in_transaction(&mut shard, 1, offset);
-        settle(&mut shard);
+}
+
+/// Transactions overlap, and most of them end while earlier ones have not moved. A second shard replays the log without any tick.
+#[test]
+fn readers_see_a_transaction_at_its_marker_although_its_offsets_move_in_steps() {
+    let (mut rng, mut live, mut loaded) = (fastrand::Rng::with_seed(1), shard(), shard());
+    // The steps are the offsets, so the largest committed one is the latest.
+    let (mut committed, mut open) = (BTreeMap::<i32, i64>::new(), BTreeMap::<(i64, i32), i64>::new());
+    let mut has_seen_backlog = false;
+    for step in 0..400 {
+        let producer_id = rng.i64(0..3);
+        if rng.bool() {
+            let (first, count) = (rng.i32(0..300), if rng.u8(0..8) == 0 { 600 } else { 10 });
+            many_in_transaction(&mut live, producer_id, first..first + count, step);
+            open.extend((first..first + count).map(|partition| ((producer_id, partition), step)));
+            for Record { key, value } in settle(&mut live).into_iter().flat_map(|(_, records)| records) {
+                loaded.replay(Some(producer_id), &key, value.as_deref(), NOW).unwrap();
+            }
+        } else {
+            let commit = rng.u8(0..4) > 0;
+            [&mut live, &mut loaded].into_iter().for_each(|shard| end(shard, producer_id, commit));
+            let ended = Vec::from_iter(open.extract_if(.., |(id, _), _| *id == producer_id));
+            for ((_, partition), offset) in ended.into_iter().filter(|_| commit) {
+                committed.entry(partition).and_modify(|known| *known = offset.max(*known)).or_insert(offset);
+            }
+        }
+        live.tick(&crate::tests::TestCluster::default(), Now { mono_ms: step / 4, ..NOW });
+        has_seen_backlog |= live.pending_offset_count("g") > open.len();
+        for shard in [&live, &loaded] {
+            shard.check();
+            assert_eq!(BTreeMap::from_iter(shard.offsets_of("g").map(|(_, at, one)| (at, one.offset))), committed);
+            let partition = rng.i32(0..900);
+            assert_eq!(shard.offset("g", "t", partition).map(|one| one.offset), committed.get(&partition).copied());
+            assert_eq!(shard.is_unstable("g", "t", partition), (0..3).any(|id| open.contains_key(&(id, partition))));
+        }
     }
-    end(&mut shard, 1, false);
-    for (mono_ms, count) in [(0, 512), (0, 512), (1, 768), (2, 1_001)] {
-        shard.tick(&crate::tests::TestCluster::default(), Now { mono_ms, ..NOW });
-        shard.check();
-        assert_eq!(shard.offset_count(), count);
-    }
-    assert_eq!((offset(&shard), shard.is_unstable("g", "t", 0)), (Some(10), false));
+    assert!(has_seen_backlog);
+    (100..120).for_each(|mono_ms| live.tick(&crate::tests::TestCluster::default(), Now { mono_ms, ..NOW }));
+    assert_eq!((live.pending_offset_count("g"), live.offset_count()), (open.len(), committed.len()));
+}
+
+#[test]
+fn a_partition_has_pending_offsets_of_a_hundred_producers_at_most() {
+    let mut shard = shard();
+    (0..101).for_each(|producer_id| in_transaction(&mut shard, producer_id, 1));
+    assert_eq!(settle(&mut shard).len(), 100);
+    [0, 100].into_iter().for_each(|producer_id| in_transaction(&mut shard, producer_id, 2));
+    assert!(matches!(settle(&mut shard)[..], [(Some(0), _)]), "a producer replaces its own offset");
 }

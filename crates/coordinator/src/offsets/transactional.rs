@@ -12,6 +12,7 @@ use protocol::wire::Uuid;
 
 use super::commit::validate_committer;
 use super::committed::offset_record;
+use super::pending::PendingKey;
 use super::{CommittedOffset, OffsetStore, TopicPartition};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
@@ -19,6 +20,11 @@ use crate::footprint::ChangedGroups;
 use crate::kind::{Committer, GroupKind};
 use crate::machine::{Producer, Ticket, Token, VerificationGuard};
 use crate::records::Record;
+
+/// A read of an offset visits all pending ones of its partition.
+const PENDING_PER_PARTITION_MAX: usize = 100;
+/// Each new offset moves this many of ended transactions, so that those cannot pile up. A load has no timers for that.
+const MOVES_PER_OFFSET: usize = 2;
 
 impl OffsetStore {
     pub fn commit_in_transaction(
@@ -35,8 +41,6 @@ impl OffsetStore {
         let group = request.group_id.clone().into_owned();
         let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
         let written = cx.next_ticket();
-        // The previous transaction still needs its offsets.
-        let may_replace = !self.endings.contains(producer.id);
         let mut records: Vec<Record> = Vec::new();
         let mut response = TxnOffsetCommitResponse::default();
         for topic in &request.topics {
@@ -47,6 +51,9 @@ impl OffsetStore {
                 let code = match topic_id.err().or(refused) {
                     Some(code) => code,
                     None if cx.config.is_too_long(metadata) => ErrorCode::OffsetMetadataTooLarge,
+                    None if self.is_crowded(producer.id, &group, (&topic.name, p.partition_index), cx) => {
+                        ErrorCode::CoordinatorLoadInProgress
+                    }
                     None => ErrorCode::None,
                 };
                 if code == ErrorCode::None {
@@ -63,7 +70,7 @@ impl OffsetStore {
                     records.push(offset_record(&group, &topic.name, p.partition_index, Some(&value)));
                     let key = (topic.name.clone().into_owned(), p.partition_index);
                     self.changed.note(&group, offset.record_bytes());
-                    self.pending.put(producer.id, &group, key, offset, |ticket| may_replace && cx.has_ended(ticket));
+                    self.put_pending(producer.id, &group, key, offset, |ticket| cx.has_ended(ticket));
                 }
                 partitions.push(TxnOffsetCommitResponsePartition {
                     partition_index: p.partition_index,
@@ -87,7 +94,7 @@ impl OffsetStore {
     pub fn on_refused(&mut self, ticket: Ticket, action: OnCommit, code: ErrorCode, cx: &mut Context) {
         let OnCommit::PendingOffsets { producer_id, group, response } = action else { return };
         self.changed.note(&group, ChangedGroups::LARGE);
-        self.pending.withdraw(producer_id, &group, ticket);
+        self.pending.withdraw(producer_id, ticket);
         let Some((token, Response::TxnOffsetCommit(mut response))) = response else { return };
         for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             if partition.error_code == 0 {
@@ -97,54 +104,92 @@ impl OffsetStore {
         cx.respond(token, Response::TxnOffsetCommit(response));
     }
 
-    /// Adds a transactional offset that was replayed from the log.
-    pub fn put_pending(&mut self, producer_id: i64, group: &str, partition: TopicPartition, offset: CommittedOffset) {
-        let may_replace = !self.endings.contains(producer_id);
-        self.pending.put(producer_id, group, partition, offset, |_| may_replace);
+    // DIFFERS: Kafka lets any number of open transactions have an offset for the same group and partition. Zwirn makes the 101st retry.
+    fn is_crowded(&self, producer_id: i64, group: &str, (topic, partition): (&str, i32), cx: &Context) -> bool {
+        // A new offset replaces the producer's replicated ones.
+        let kept = self.pending.of_partition(group, topic, partition).map(|(id, versions)| {
+            versions.len() - versions.partition_point(|version| id == producer_id && cx.has_ended(version.written))
+        });
+        kept.sum::<usize>() >= PENDING_PER_PARTITION_MAX
+    }
+
+    /// Adds a transactional offset. It replaces the transaction's earlier ones once `is_committed` says that the log has it.
+    pub fn put_pending(
+        &mut self,
+        producer_id: i64,
+        group: &str,
+        partition: TopicPartition,
+        offset: CommittedOffset,
+        is_committed: impl Fn(Ticket) -> bool,
+    ) {
+        let key = PendingKey { producer_id, written: offset.written, group: group.to_owned(), partition };
+        if !self.endings.is_empty() {
+            // The offset must not replace one of the producer's previous transaction.
+            while self.pending.oldest_like(&key).is_some_and(|oldest| self.move_if_ended(oldest)) {}
+            (0..MOVES_PER_OFFSET).for_each(|_| self.move_next(producer_id));
+        }
+        self.pending.put(key, offset, is_committed);
     }
 
     /// Called when a transaction's marker is committed. A duplicate marker can be committed after the producer has
     /// begun its next transaction, so only offsets written before the ticket `before` are affected.
     pub fn end_transaction(&mut self, producer_id: i64, commit: bool, before: Ticket, config: &GroupConfig) {
-        self.endings.add(producer_id, commit && !config.planted.lose_transactional_offsets.is_on(), before);
-        self.apply_endings();
+        if self.pending.first_of(producer_id, Ticket(0)..before).is_some() {
+            self.endings.add(producer_id, before, commit && !config.planted.lose_transactional_offsets.is_on());
+            self.finish_step(producer_id);
+        }
     }
 
     pub fn continue_endings(&mut self, now: Now) {
         self.endings.tick(now.mono_ms);
-        self.apply_endings();
+        self.finish_step(i64::MIN);
     }
 
-    pub fn on_replayed_record(&mut self) {
-        self.endings.on_replayed_record();
-        self.apply_endings();
+    fn finish_step(&mut self, producer_id: i64) {
+        while self.endings.spend() {
+            self.move_next(producer_id);
+        }
     }
 
-    fn apply_endings(&mut self) {
-        let OffsetStore { committed, pending, endings, changed, .. } = self;
-        endings.run(|producer_id, ending, count_max| {
-            let keys = pending.keys_after(producer_id, ending.cursor.as_ref(), count_max);
-            let count = keys.len();
-            ending.cursor = keys.last().filter(|_| count == count_max).cloned();
-            for (group, key) in keys {
-                let entry = (key, producer_id);
-                let Some(offset) = pending.remove_if(&group, &entry, |ticket| ticket < ending.before) else { continue };
-                changed.note(&group, offset.record_bytes());
-                if !ending.commit {
-                    continue;
-                }
-                let (known, (topic, partition)) = (committed.entry(group).or_default(), entry.0);
-                // Transactions can overlap. The offset written last wins, whichever transaction ends first.
-                if known.get(&topic, partition).is_none_or(|other| other.written < offset.written) {
-                    known.put(&topic, partition, Some(offset));
-                }
+    /// Moves one offset of an ended transaction, or forgets one that has none left. This producer's come first.
+    fn move_next(&mut self, producer_id: i64) {
+        let Some((producer_id, before)) = self.endings.next(producer_id) else { return };
+        match self.pending.first_of(producer_id, Ticket(0)..before) {
+            Some(key) => _ = self.move_if_ended(key),
+            None => self.endings.remove(producer_id, before),
+        }
+    }
+
+    /// Returns `false` if the offset's transaction is open.
+    fn move_if_ended(&mut self, key: PendingKey) -> bool {
+        let Some(commit) = self.endings.outcome(key.producer_id, key.written) else { return false };
+        let offset = self.pending.remove(&key);
+        self.changed.note(&key.group, offset.record_bytes());
+        if commit {
+            let (known, (topic, partition)) = (self.committed.entry(key.group).or_default(), key.partition);
+            // Transactions can overlap. The offset written last wins, whichever transaction ends first.
+            if known.get(&topic, partition).is_none_or(|other| other.written < offset.written) {
+                known.put(&topic, partition, Some(offset));
             }
-            count
-        });
+        }
+        true
     }
 
+    /// Returns each producer's pending offsets for a partition, with the outcome of their transactions.
+    pub(super) fn pending_outcomes(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: i32,
+    ) -> impl Iterator<Item = (Option<bool>, &CommittedOffset)> + use<'_> {
+        self.pending.of_partition(group, topic, partition).flat_map(move |(producer_id, versions)| {
+            versions.iter().map(move |offset| (self.endings.outcome(producer_id, offset.written), offset))
+        })
+    }
+
+    /// Whether an open transaction has an offset for the partition.
     pub fn is_pending(&self, group: &str, topic: &str, partition: i32) -> bool {
-        self.pending.has(group, topic, partition)
+        self.pending_outcomes(group, topic, partition).any(|(outcome, _)| outcome.is_none())
     }
 
     pub fn pending_count(&self, group: &str) -> usize {

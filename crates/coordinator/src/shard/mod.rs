@@ -199,7 +199,6 @@ impl Shard for GroupShard {
         value: Option<&[u8]>,
         now: Now,
     ) -> Result<(), ReplayError> {
-        self.offsets.on_replayed_record();
         match (producer_id, value) {
             (Some(producer_id), Some(value)) => self.replay_transactional(producer_id, key, value, now),
             _ => self.replay_record(key, value, now),

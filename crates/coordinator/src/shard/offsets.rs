@@ -51,7 +51,7 @@ impl GroupShard {
 
     /// Returns all offsets of a group, ordered by topic and partition.
     pub fn offsets_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
-        self.offsets.of_group(group)
+        self.offsets.all_of(group)
     }
 
     /// The number of committed offsets of all groups.

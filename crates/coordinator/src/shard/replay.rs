@@ -58,7 +58,8 @@ impl GroupShard {
     ) -> Result<(), ReplayError> {
         if let Some((key, Some(value))) = offsets::parse_record(&RawRecord::new(key, Some(value))?)? {
             let offset = CommittedOffset::from_value(&value, self.cx.take_ticket());
-            self.offsets.put_pending(producer_id, &key.group, (key.topic.into_owned(), key.partition), offset);
+            self.offsets
+                .put_pending(producer_id, &key.group, (key.topic.into_owned(), key.partition), offset, |_| true);
             self.ensure_group(&key.group, now);
         }
         Ok(())
