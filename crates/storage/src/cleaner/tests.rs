@@ -535,6 +535,10 @@ fn a_crash_at_any_step_leaves_a_complete_log() {
         fill(&mut log);
         let before = latest(&records(&mut log));
         log.flush_now().expect("memory");
+        // An earlier pass has left these files.
+        for base in log.segments.keys() {
+            disk.put(Path::new(DIR).join(crate::segment::file_name(*base, "timeindex.deleted")), &[]);
+        }
         left.store(step, Ordering::Relaxed);
         let died = clean(&mut log, at(0)).is_err();
         drop(log);

@@ -18,11 +18,11 @@ pub(crate) fn finish_interrupted_work(disk: &dyn Disk, dir: &Path, files: &[DirE
         settle_swaps(disk, dir, files)?;
     }
     // The renames to `.deleted` begin with the segment, so its indexes may still have their names. If the renames have
-    // ended, such indexes are those of a compacted segment that is missing.
-    let is_interrupted = |base: &Offset| {
-        !disk.exists(&dir.join(file_name(*base, "log")))
-            && !disk.exists(&dir.join(file_name(*base, "timeindex.deleted")))
-    };
+    // ended, such indexes are those of a compacted segment that is missing. Behind a swap, an earlier pass may have left the last name.
+    let exists = |base, suffix| disk.exists(&dir.join(file_name(base, suffix)));
+    let is_behind_swap = |base| bases(files, "log.swap").any(|swap| swap < base);
+    let is_interrupted =
+        |base: &Offset| !exists(*base, "log") && (is_behind_swap(*base) || !exists(*base, "timeindex.deleted"));
     for base in bases(files, "log.deleted").filter(is_interrupted) {
         super::remove_segment(disk, &dir.join(file_name(base, "log")), |_| Ok(()))?;
     }
