@@ -160,6 +160,7 @@ pub enum Limit {
     Responses(usize),
     Coordinators(usize),
     PendingOffsets(usize),
+    PendingPartitionOffsets(usize),
     Sessions(usize),
     MissingPartitions(usize),
     SharePartitions(usize),
@@ -194,6 +195,9 @@ impl fmt::Display for Limit {
             Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
             Limit::PendingOffsets(max) => {
                 return write!(f, "the group has {max} offsets in open transactions (zwirn.request.max.elements)");
+            }
+            Limit::PendingPartitionOffsets(max) => {
+                return write!(f, "the group has {max} offsets for one partition in open transactions");
             }
             Limit::Sessions(bytes) => ("fetch sessions", bytes),
             Limit::MissingPartitions(max) => {

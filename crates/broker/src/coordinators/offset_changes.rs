@@ -94,8 +94,8 @@ impl OffsetChange {
         let summary = shard.summary(group).filter(|summary| summary.members == 0 && !shard.is_deleting(group))?;
         let mut change = Self::new(group, by.to_owned());
         (change.is_share, change.deletes_group) = (summary.kind == coordinator::SHARE, true);
-        for (topic, partition, old) in summary.offsets() {
-            change.add((topic, Uuid::ZERO), partition, NO_OFFSET, || old.max(NO_OFFSET));
+        for (topic, partition, old) in shard.offsets_of(group) {
+            change.add((topic, Uuid::ZERO), partition, NO_OFFSET, || old.offset.max(NO_OFFSET));
         }
         Some(change)
     }

@@ -46,7 +46,7 @@ pub(crate) fn handle(
                 && found.error_code == 0
                 && let Ok(shard) = coordinators.group_shard(&group.group_id, &call.world)
             {
-                results.hidden_work += ITEM_BYTES * shard.offsets_of(&group.group_id).count();
+                results.hidden_work += ITEM_BYTES * shard.stored_offset_count(&group.group_id);
             }
             found.write(&mut results.in_order, version);
         }));

@@ -21,6 +21,7 @@ use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
 const NO_SEQUENCE: i32 = -1;
+const PARTITION_OFFSETS_MAX: usize = 100;
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -45,13 +46,11 @@ pub(crate) fn handle(
     if let Some(code) = denied {
         return Ok(refuse(call, &request, code));
     }
-    if let Some(limit) = reached_limit(call, &request.group_id, coordinators) {
-        // Clients retry after this error. One transaction cannot reach the limit, so others end meanwhile.
-        gateway.report_refusal(call.cx, limit, call.world.now);
-        return Ok(refuse(call, &request, ErrorCode::CoordinatorLoadInProgress));
+    if let Some(refusal) = refuse_at_limit(call, &request, coordinators, gateway) {
+        return Ok(refusal);
     }
     let topics = topics_of(call, &request);
-    let partitions = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&*t.name, p.partition_index)));
+    let partitions = partitions_of(&request);
     let failed = partitions.clone().filter(|(topic, partition)| topics.id_of(topic, *partition).is_err()).count();
     let unknown = partitions.clone().filter_map(|(topic, partition)| topics.unknown(topic, partition));
     let unknown_ids = request.topics.iter().filter(|topic| topic.name.is_empty() && !topic.topic_id.is_zero());
@@ -93,13 +92,32 @@ pub(crate) fn handle(
     }
 }
 
-/// Measuring or deleting a group takes one step for all its offsets, and each producer can have one for each partition.
-// DIFFERS: Kafka accepts any number of a group's offsets in open transactions. Zwirn accepts 20,000 more than the cluster has partitions.
-fn reached_limit(call: &Call<'_>, group: &str, coordinators: &mut Coordinators) -> Option<Limit> {
-    let count = coordinators.group_shard(group, &call.world).ok()?.pending_offset_count(group);
-    let base = call.world.config.zwirn_request_max_elements.unsigned_abs() as usize;
-    let max = (count >= base).then(|| base + call.world.image.partition_count())?;
-    (count >= max).then_some(Limit::PendingOffsets(max))
+/// Measuring or deleting a group takes one step for all its offsets, and a read visits all pending ones of its partition.
+// DIFFERS: Kafka accepts any number of a group's offsets in open transactions. Zwirn accepts 100 for a partition, and 20,000 more in all
+// than twice the cluster's partitions.
+fn refuse_at_limit(
+    call: &Call<'_>,
+    request: &TxnOffsetCommitRequest<'_>,
+    coordinators: &mut Coordinators,
+    gateway: &Gateway,
+) -> Option<Reply> {
+    let (group, base) = (&*request.group_id, call.world.config.zwirn_request_max_elements.unsigned_abs() as usize);
+    let shard = coordinators.group_shard(group, &call.world).ok()?;
+    let count = Some(shard.pending_offset_count(group)).filter(|count| *count >= PARTITION_OFFSETS_MAX)?;
+    // A transaction that commits a partition again keeps two offsets for it.
+    let max = (count >= base).then(|| base + 2 * call.world.image.partition_count());
+    let is_full = |partition| shard.open_offset_count(request.producer_id, group, partition) >= PARTITION_OFFSETS_MAX;
+    let limit = match max.filter(|max| count >= *max) {
+        Some(max) => Limit::PendingOffsets(max),
+        None => partitions_of(request).any(is_full).then_some(Limit::PendingPartitionOffsets(PARTITION_OFFSETS_MAX))?,
+    };
+    gateway.report_refusal(call.cx, limit, call.world.now);
+    // Clients retry after this error. One transaction cannot reach a limit, so others end meanwhile.
+    Some(refuse(call, request, ErrorCode::CoordinatorLoadInProgress))
+}
+
+fn partitions_of<'a>(request: &'a TxnOffsetCommitRequest<'_>) -> impl Iterator<Item = (&'a str, i32)> + Clone {
+    request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (&*t.name, p.partition_index)))
 }
 
 /// Gives each topic of a request with topic ids its name. A topic with an unknown id keeps the empty name. It also applies a failback's cuts.
@@ -152,13 +170,12 @@ pub(crate) fn resume(
     body: &[u8],
     outcome: Result<Guard, ErrorCode>,
     coordinators: &mut Coordinators,
+    gateway: &Gateway,
 ) -> Handled {
     let request = decode_with_names(call, body)?;
     Ok(match outcome {
         // Other requests have passed the first check meanwhile.
-        Ok(_) if reached_limit(call, &request.group_id, coordinators).is_some() => {
-            refuse(call, &request, ErrorCode::CoordinatorLoadInProgress)
-        }
+        Ok(_) if let Some(refusal) = refuse_at_limit(call, &request, coordinators, gateway) => refusal,
         Ok(guard) => {
             let topics = topics_of(call, &request);
             commit_txn_offsets(call, body, (&request, &topics), VerificationGuard(Some(guard.0)), coordinators)

@@ -163,7 +163,7 @@ impl Node {
         let call = call!(self, cx, now);
         let handled = coordinator_memory::check(call, (0, body), &mut self.coordinators, &mut self.gateway)
             .transpose()
-            .unwrap_or_else(|| txn_offsets::resume(call, body, verified, &mut self.coordinators));
+            .unwrap_or_else(|| txn_offsets::resume(call, body, verified, &mut self.coordinators, &self.gateway));
         self.finish(cx.reply, handled);
     }
 

@@ -725,28 +725,34 @@ fn a_group_with_too_many_offsets_in_open_transactions_waits_until_one_ends() {
     cluster.run_until_ready();
     let offsets = cluster.create_topic(1, "__consumer_offsets", 1, 1);
     cluster.create_topic(1, "t", 1_000, 1);
-    let mut producers = Vec::from_iter("a b c d e f g h i j k l m".split(' ').map(|id| (id, cluster.init(id, 60_000))));
+    let ids = (0..101).map(|number| &*number.to_string().leak());
+    let mut producers = Vec::from_iter(ids.map(|id| (id, cluster.init(id, 60_000))));
     let coordinator = cluster.leader(offsets);
-    let commit = |cluster: &mut Cluster, (id, producer): &(&'static str, Producer), group: &'static str| {
-        let partition = |partition_index| TxnOffsetCommitRequestPartition { partition_index, ..Default::default() };
-        let partitions = (0..1_000).map(partition).collect();
-        let request = TxnOffsetCommitRequest {
-            transactional_id: (*id).into(),
-            group_id: group.into(),
-            producer_id: producer.id,
-            producer_epoch: producer.epoch,
-            generation_id: -1,
-            topics: vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }],
-            ..Default::default()
+    let commit =
+        |cluster: &mut Cluster, (id, producer): &(&'static str, Producer), (group, count): (&'static str, i32)| {
+            let partition = |partition_index| TxnOffsetCommitRequestPartition { partition_index, ..Default::default() };
+            let partitions = (0..count).map(partition).collect();
+            let request = TxnOffsetCommitRequest {
+                transactional_id: (*id).into(),
+                group_id: group.into(),
+                producer_id: producer.id,
+                producer_epoch: producer.epoch,
+                generation_id: -1,
+                topics: vec![TxnOffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }],
+                ..Default::default()
+            };
+            let bytes = cluster.ask(coordinator, ApiKey::TxnOffsetCommit, 5, &request);
+            let (_, response) = decode_response::<TxnOffsetCommitRequest<'_>>(&bytes, 5).expect("decodes");
+            ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
         };
-        let bytes = cluster.ask(coordinator, ApiKey::TxnOffsetCommit, 5, &request);
-        let (_, response) = decode_response::<TxnOffsetCommitRequest<'_>>(&bytes, 5).expect("decodes");
-        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
-    };
-    assert!(producers[..12].iter().all(|producer| commit(&mut cluster, producer, "g") == ErrorCode::None));
-    assert_eq!(commit(&mut cluster, &producers[12], "g"), ErrorCode::CoordinatorLoadInProgress);
-    assert_eq!(commit(&mut cluster, &producers[12], "other"), ErrorCode::None);
-    assert_eq!(cluster.end("a", &mut producers[0].1, true), ErrorCode::None);
-    cluster.run(1_000);
-    assert_eq!(commit(&mut cluster, &producers[12], "g"), ErrorCode::None);
+    for (offsets, admitted) in [(("wide", 1_000), 13), (("narrow", 1), 100)] {
+        assert!(
+            producers[..admitted].iter().all(|producer| commit(&mut cluster, producer, offsets) == ErrorCode::None)
+        );
+        assert_eq!(commit(&mut cluster, &producers[admitted], offsets), ErrorCode::CoordinatorLoadInProgress);
+        assert_eq!(commit(&mut cluster, &producers[admitted], ("other", 1)), ErrorCode::None);
+        assert_eq!(cluster.end("0", &mut producers[0].1, true), ErrorCode::None);
+        cluster.run(1_000);
+        assert_eq!(commit(&mut cluster, &producers[admitted], offsets), ErrorCode::None);
+    }
 }

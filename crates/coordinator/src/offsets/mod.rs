@@ -68,6 +68,11 @@ impl OffsetStore {
         self.committed.get(group).into_iter().flat_map(Offsets::topics)
     }
 
+    /// The number of offsets that [`OffsetStore::all_of`] may visit.
+    pub fn stored_count(&self, group: &str) -> usize {
+        self.committed.get(group).map_or(0, Offsets::count) + self.pending.count_of(group)
+    }
+
     pub fn count(&self) -> usize {
         self.committed.values().map(Offsets::count).sum()
     }

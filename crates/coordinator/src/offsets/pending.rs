@@ -16,24 +16,27 @@ pub(super) struct PendingKey {
     pub partition: TopicPartition,
 }
 
+#[derive(Default)]
+struct GroupOffsets {
+    /// By partition and producer id, in the order of their writes. The last one counts, but the log may still refuse it.
+    versions: BTreeMap<(TopicPartition, i64), Vec<CommittedOffset>>,
+    count: usize,
+}
+
 /// Invariant: `by_producer` indexes exactly the offsets of `by_group`, and no inner collection is empty.
 #[derive(Default)]
 pub(super) struct PendingOffsets {
-    /// Each group's offsets by partition and producer id, in the order of their writes. The last one counts, but the log may still
-    /// refuse it.
-    by_group: BTreeMap<String, BTreeMap<(TopicPartition, i64), Vec<CommittedOffset>>>,
+    by_group: BTreeMap<String, GroupOffsets>,
     by_producer: BTreeSet<PendingKey>,
 }
 
 impl PendingOffsets {
     pub fn put(&mut self, mut key: PendingKey, offset: CommittedOffset, is_committed: impl Fn(Ticket) -> bool) {
         self.by_producer.insert(key.clone());
-        let versions = self
-            .by_group
-            .entry(key.group.clone())
-            .or_default()
-            .entry((key.partition.clone(), key.producer_id))
-            .or_insert_with(|| Vec::with_capacity(1));
+        let group = self.by_group.entry(key.group.clone()).or_default();
+        let versions =
+            group.versions.entry((key.partition.clone(), key.producer_id)).or_insert_with(|| Vec::with_capacity(1));
+        group.count -= versions.len();
         versions.pop_if(|last| last.written == offset.written);
         versions.push(offset);
         let count = versions.partition_point(|version| is_committed(version.written)).saturating_sub(1);
@@ -42,19 +45,21 @@ impl PendingOffsets {
             self.by_producer.remove(&key);
         }
         versions.shrink_to(2 * versions.len());
+        group.count += versions.len();
     }
 
     /// The key must exist.
     pub fn remove(&mut self, key: &PendingKey) -> CommittedOffset {
         self.by_producer.remove(key);
         let entry = (key.partition.clone(), key.producer_id);
-        let offsets = self.by_group.get_mut(&key.group).expect("the group has the key");
-        let versions = offsets.get_mut(&entry).expect("the partition has the key");
+        let group = self.by_group.get_mut(&key.group).expect("the group has the key");
+        let versions = group.versions.get_mut(&entry).expect("the partition has the key");
         let removed = versions.remove(versions.partition_point(|version| version.written < key.written));
         if versions.is_empty() {
-            offsets.remove(&entry);
+            group.versions.remove(&entry);
         }
-        if offsets.is_empty() {
+        group.count -= 1;
+        if group.count == 0 {
             self.by_group.remove(&key.group);
         }
         removed
@@ -68,10 +73,22 @@ impl PendingOffsets {
         first.filter(|key| key.producer_id == producer_id && key.written < tickets.end).cloned()
     }
 
-    /// Returns the producer's oldest offset for the group and the partition of `key`.
-    pub fn oldest_like(&self, key: &PendingKey) -> Option<PendingKey> {
-        let versions = self.by_group.get(&key.group)?.get(&(key.partition.clone(), key.producer_id))?;
-        Some(PendingKey { written: versions[0].written, ..key.clone() })
+    /// Returns the keys of a partition's offsets whose producer id and ticket `is_wanted` accepts.
+    pub fn keys_of(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: i32,
+        is_wanted: impl Fn(i64, Ticket) -> bool,
+    ) -> Vec<PendingKey> {
+        let all = self.of_partition(group, topic, partition).map(|(producer_id, offset)| (producer_id, offset.written));
+        let key = |(producer_id, written)| PendingKey {
+            producer_id,
+            written,
+            group: group.to_owned(),
+            partition: (topic.to_owned(), partition),
+        };
+        all.filter(|(producer_id, written)| is_wanted(*producer_id, *written)).map(key).collect()
     }
 
     /// Removes the offsets of a write that the log refused.
@@ -81,31 +98,24 @@ impl PendingOffsets {
         }
     }
 
-    /// Returns the producer ids that have offsets for a partition, each with those offsets.
+    /// Returns a partition's offsets with their producer ids.
     pub fn of_partition(
         &self,
         group: &str,
         topic: &str,
         partition: i32,
-    ) -> impl Iterator<Item = (i64, &[CommittedOffset])> + use<'_> {
+    ) -> impl Iterator<Item = (i64, &CommittedOffset)> + use<'_> {
         let entry = move |producer_id| ((topic.to_owned(), partition), producer_id);
-        let range = self.by_group.get(group).map(|offsets| offsets.range(entry(i64::MIN)..=entry(i64::MAX)));
-        range.into_iter().flatten().map(|((_, producer_id), versions)| (*producer_id, &versions[..]))
+        let range = self.by_group.get(group).map(|offsets| offsets.versions.range(entry(i64::MIN)..=entry(i64::MAX)));
+        range.into_iter().flatten().flat_map(|((_, producer_id), all)| all.iter().map(|offset| (*producer_id, offset)))
     }
 
     /// Removes the pending offsets that were written before a deletion. A later non-transactional commit does not
     /// remove them: readers of stable offsets still wait until the transaction ends.
     pub fn delete(&mut self, group: &str, topic: &str, partition: i32, written: Ticket) {
-        let mut keys = Vec::new();
-        for (producer_id, versions) in self.of_partition(group, topic, partition) {
-            keys.extend(versions.iter().take_while(|version| version.written < written).map(|version| PendingKey {
-                producer_id,
-                written: version.written,
-                group: group.to_owned(),
-                partition: (topic.to_owned(), partition),
-            }));
+        for key in self.keys_of(group, topic, partition, |_, ticket| ticket < written) {
+            self.remove(&key);
         }
-        keys.iter().rev().for_each(|key| _ = self.remove(key));
     }
 
     pub fn delete_group(&mut self, group: &str, written: Ticket) {
@@ -123,7 +133,7 @@ impl PendingOffsets {
     }
 
     pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
-        let offsets = self.by_group.get(group).into_iter().flatten();
+        let offsets = self.by_group.get(group).into_iter().flat_map(|offsets| &offsets.versions);
         offsets.flat_map(|(((topic, partition), _), all)| all.iter().map(|offset| (topic.as_str(), *partition, offset)))
     }
 
@@ -133,11 +143,11 @@ impl PendingOffsets {
         let of_entry = |(topic, _, offset): (&str, i32, &CommittedOffset)| {
             1_000 + group.len() + 2 * topic.len() + offset.metadata.len()
         };
-        of_map(offsets) + self.of_group(group).map(of_entry).sum::<usize>()
+        of_map(&offsets.versions) + self.of_group(group).map(of_entry).sum::<usize>()
     }
 
     pub fn count_of(&self, group: &str) -> usize {
-        self.by_group.get(group).map_or(0, BTreeMap::len)
+        self.by_group.get(group).map_or(0, |offsets| offsets.count)
     }
 
     pub fn has_group(&self, group: &str) -> bool {
@@ -145,15 +155,16 @@ impl PendingOffsets {
     }
 
     pub fn partitions_of(&self, group: &str) -> BTreeSet<TopicPartition> {
-        self.by_group.get(group).into_iter().flat_map(BTreeMap::keys).map(|(key, _)| key.clone()).collect()
+        self.of_group(group).map(|(topic, partition, _)| (topic.to_owned(), partition)).collect()
     }
 
     pub fn check(&self) {
         for PendingKey { producer_id, written, group, partition } in &self.by_producer {
-            let versions = &self.by_group[group][&(partition.clone(), *producer_id)];
+            let versions = &self.by_group[group].versions[&(partition.clone(), *producer_id)];
             assert!(versions.iter().any(|version| version.written == *written), "the index has a removed offset");
         }
-        let count: usize = self.by_group.values().flat_map(BTreeMap::values).map(Vec::len).sum();
+        assert!(self.group_ids().all(|group| self.of_group(group).count() == self.count_of(group)), "a count is wrong");
+        let count: usize = self.by_group.values().map(|offsets| offsets.count).sum();
         assert_eq!(self.by_producer.len(), count, "the index lacks offsets");
     }
 }

@@ -239,7 +239,7 @@ fn readers_see_a_transaction_at_its_marker_although_its_offsets_move_in_steps() 
             }
         }
         live.tick(&crate::tests::TestCluster::default(), Now { mono_ms: step / 4, ..NOW });
-        has_seen_backlog |= live.pending_offset_count("g") > open.len();
+        has_seen_backlog |= live.offset_count() < committed.len();
         for shard in [&live, &loaded] {
             shard.check();
             assert_eq!(BTreeMap::from_iter(shard.offsets_of("g").map(|(_, at, one)| (at, one.offset))), committed);
@@ -250,14 +250,19 @@ fn readers_see_a_transaction_at_its_marker_although_its_offsets_move_in_steps() 
     }
     assert!(has_seen_backlog);
     (100..120).for_each(|mono_ms| live.tick(&crate::tests::TestCluster::default(), Now { mono_ms, ..NOW }));
-    assert_eq!((live.pending_offset_count("g"), live.offset_count()), (open.len(), committed.len()));
+    assert_eq!(live.offset_count(), committed.len());
 }
 
 #[test]
-fn a_partition_has_pending_offsets_of_a_hundred_producers_at_most() {
+fn ended_transactions_leave_room_in_a_partition_behind_the_backlog_of_another_producer() {
     let mut shard = shard();
-    (0..101).for_each(|producer_id| in_transaction(&mut shard, producer_id, 1));
-    assert_eq!(settle(&mut shard).len(), 100);
-    [0, 100].into_iter().for_each(|producer_id| in_transaction(&mut shard, producer_id, 2));
-    assert!(matches!(settle(&mut shard)[..], [(Some(0), _)]), "a producer replaces its own offset");
+    many_in_transaction(&mut shard, 0, 1..1_000, 1);
+    for producer_id in 0..200 {
+        in_transaction(&mut shard, producer_id, producer_id);
+        settle(&mut shard);
+        assert_eq!([producer_id, -1].map(|id| shard.open_offset_count(id, "g", ("t", 0))), [0, 1]);
+        end(&mut shard, producer_id, true);
+        assert_eq!((shard.open_offset_count(-1, "g", ("t", 0)), offset(&shard)), (0, Some(producer_id)));
+    }
+    assert!(shard.pending_offset_count("g") < 1_000 && shard.stored_offset_count("g") <= 1_001);
 }

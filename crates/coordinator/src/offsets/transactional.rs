@@ -21,8 +21,6 @@ use crate::kind::{Committer, GroupKind};
 use crate::machine::{Producer, Ticket, Token, VerificationGuard};
 use crate::records::Record;
 
-/// A read of an offset visits all pending ones of its partition.
-const PENDING_PER_PARTITION_MAX: usize = 100;
 /// Each new offset moves this many of ended transactions, so that those cannot pile up. A load has no timers for that.
 const MOVES_PER_OFFSET: usize = 2;
 
@@ -51,9 +49,6 @@ impl OffsetStore {
                 let code = match topic_id.err().or(refused) {
                     Some(code) => code,
                     None if cx.config.is_too_long(metadata) => ErrorCode::OffsetMetadataTooLarge,
-                    None if self.is_crowded(producer.id, &group, (&topic.name, p.partition_index), cx) => {
-                        ErrorCode::CoordinatorLoadInProgress
-                    }
                     None => ErrorCode::None,
                 };
                 if code == ErrorCode::None {
@@ -104,13 +99,12 @@ impl OffsetStore {
         cx.respond(token, Response::TxnOffsetCommit(response));
     }
 
-    // DIFFERS: Kafka lets any number of open transactions have an offset for the same group and partition. Zwirn makes the 101st retry.
-    fn is_crowded(&self, producer_id: i64, group: &str, (topic, partition): (&str, i32), cx: &Context) -> bool {
-        // A new offset replaces the producer's replicated ones.
-        let kept = self.pending.of_partition(group, topic, partition).map(|(id, versions)| {
-            versions.len() - versions.partition_point(|version| id == producer_id && cx.has_ended(version.written))
-        });
-        kept.sum::<usize>() >= PENDING_PER_PARTITION_MAX
+    /// Returns the number of a partition's offsets in open transactions that would stay if this producer added one.
+    pub fn open_count(&self, producer_id: i64, group: &str, (topic, partition): (&str, i32), cx: &Context) -> usize {
+        let stays = |(id, offset): &(i64, &CommittedOffset)| {
+            self.endings.outcome(*id, offset.written).is_none() && !(*id == producer_id && cx.has_ended(offset.written))
+        };
+        self.pending.of_partition(group, topic, partition).filter(stays).count()
     }
 
     /// Adds a transactional offset. It replaces the transaction's earlier ones once `is_committed` says that the log has it.
@@ -122,12 +116,16 @@ impl OffsetStore {
         offset: CommittedOffset,
         is_committed: impl Fn(Ticket) -> bool,
     ) {
-        let key = PendingKey { producer_id, written: offset.written, group: group.to_owned(), partition };
         if !self.endings.is_empty() {
-            // The offset must not replace one of the producer's previous transaction.
-            while self.pending.oldest_like(&key).is_some_and(|oldest| self.move_if_ended(oldest)) {}
+            // The offset must not replace one of the producer's previous transaction, and a partition must not collect ended ones.
+            let has_ended = |id, written| self.endings.outcome(id, written).is_some();
+            self.pending
+                .keys_of(group, &partition.0, partition.1, has_ended)
+                .into_iter()
+                .for_each(|key| self.move_offset(key));
             (0..MOVES_PER_OFFSET).for_each(|_| self.move_next(producer_id));
         }
+        let key = PendingKey { producer_id, written: offset.written, group: group.to_owned(), partition };
         self.pending.put(key, offset, is_committed);
     }
 
@@ -155,14 +153,13 @@ impl OffsetStore {
     fn move_next(&mut self, producer_id: i64) {
         let Some((producer_id, before)) = self.endings.next(producer_id) else { return };
         match self.pending.first_of(producer_id, Ticket(0)..before) {
-            Some(key) => _ = self.move_if_ended(key),
+            Some(key) => self.move_offset(key),
             None => self.endings.remove(producer_id, before),
         }
     }
 
-    /// Returns `false` if the offset's transaction is open.
-    fn move_if_ended(&mut self, key: PendingKey) -> bool {
-        let Some(commit) = self.endings.outcome(key.producer_id, key.written) else { return false };
+    fn move_offset(&mut self, key: PendingKey) {
+        let commit = self.endings.outcome(key.producer_id, key.written).expect("its transaction has ended");
         let offset = self.pending.remove(&key);
         self.changed.note(&key.group, offset.record_bytes());
         if commit {
@@ -172,19 +169,17 @@ impl OffsetStore {
                 known.put(&topic, partition, Some(offset));
             }
         }
-        true
     }
 
-    /// Returns each producer's pending offsets for a partition, with the outcome of their transactions.
+    /// Returns a partition's pending offsets with the outcome of their transactions.
     pub(super) fn pending_outcomes(
         &self,
         group: &str,
         topic: &str,
         partition: i32,
     ) -> impl Iterator<Item = (Option<bool>, &CommittedOffset)> + use<'_> {
-        self.pending.of_partition(group, topic, partition).flat_map(move |(producer_id, versions)| {
-            versions.iter().map(move |offset| (self.endings.outcome(producer_id, offset.written), offset))
-        })
+        let all = self.pending.of_partition(group, topic, partition);
+        all.map(|(producer_id, offset)| (self.endings.outcome(producer_id, offset.written), offset))
     }
 
     /// Whether an open transaction has an offset for the partition.

@@ -30,7 +30,7 @@ pub struct GroupSummary<'a> {
 }
 
 impl GroupSummary<'_> {
-    /// Returns the committed offsets as (topic, partition, offset).
+    /// Returns the committed offsets as (topic, partition, offset). Those of a large transaction can be missing for seconds.
     pub fn offsets(&self) -> impl Iterator<Item = (&str, i32, i64)> {
         self.offsets.of_group(self.group).map(|(topic, partition, committed)| (topic, partition, committed.offset))
     }

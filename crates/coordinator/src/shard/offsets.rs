@@ -64,7 +64,17 @@ impl GroupShard {
         self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.return_unstable_offsets.is_on()
     }
 
-    /// The number of a group's offsets in open transactions.
+    /// The number of a group's committed and pending offsets, which is the work of [`GroupShard::offsets_of`].
+    pub fn stored_offset_count(&self, group: &str) -> usize {
+        self.offsets.stored_count(group)
+    }
+
+    /// The number of a partition's offsets in open transactions, except those that this producer's next one replaces.
+    pub fn open_offset_count(&self, producer_id: i64, group: &str, partition: (&str, i32)) -> usize {
+        self.offsets.open_count(producer_id, group, partition, &self.cx)
+    }
+
+    /// The number of a group's offsets in open transactions, and in ended ones that have not moved yet.
     pub fn pending_offset_count(&self, group: &str) -> usize {
         self.offsets.pending_count(group)
     }
