@@ -14,8 +14,6 @@ const WAIT_MS_MAX: i64 = 1_000;
 
 pub(super) struct FetchQuota {
     rate: Rate,
-    /// The limits of the running reads. Without them, all readers would begin at once after each pause.
-    reserved_bytes: f64,
     /// The bytes that the peak rate has not allowed yet at `paced_ms`.
     ahead_bytes: f64,
     paced_ms: i64,
@@ -25,27 +23,25 @@ impl FetchQuota {
     pub fn new(config: &NodeConfig) -> FetchQuota {
         let samples = config.remote_log_manager_fetch_quota_window_num;
         let window = Window::new(samples, config.remote_log_manager_fetch_quota_window_size_seconds);
-        FetchQuota { rate: Rate::over_elapsed(window), reserved_bytes: 0.0, ahead_bytes: 0.0, paced_ms: 0 }
+        FetchQuota { rate: Rate::over_elapsed(window), ahead_bytes: 0.0, paced_ms: 0 }
     }
 
-    /// Returns 0 if a read may begin.
-    pub fn wait_ms(&mut self, config: &NodeConfig, now_ms: i64) -> i64 {
+    /// Returns 0 if a read may begin. `reserved_bytes` are the limits of the running reads, without which all readers would begin at once.
+    pub fn wait_ms(&mut self, reserved_bytes: f64, config: &NodeConfig, now_ms: i64) -> i64 {
         let limit = config.remote_log_manager_fetch_max_bytes_per_second as f64;
         let peak_per_ms = limit * PEAK_FACTOR / 1e3;
         let elapsed_ms = now_ms - std::mem::replace(&mut self.paced_ms, now_ms);
         self.ahead_bytes = (self.ahead_bytes - elapsed_ms as f64 * peak_per_ms).max(0.0);
         let paced_ms = (self.ahead_bytes / peak_per_ms - SLACK_MS).ceil() as i64;
-        self.rate.wait_with_ms(self.reserved_bytes, limit, now_ms).max(paced_ms).min(WAIT_MS_MAX)
+        self.rate.wait_with_ms(reserved_bytes, limit, now_ms).max(paced_ms).min(WAIT_MS_MAX)
     }
 
     pub fn begin(&mut self, bytes_max: u32) {
-        self.reserved_bytes += f64::from(bytes_max);
         self.ahead_bytes += f64::from(bytes_max);
     }
 
     /// The store has delivered `bytes` to a read that began with `bytes_max`.
     pub fn end(&mut self, bytes_max: u32, bytes: usize, now_ms: i64) {
-        self.reserved_bytes -= f64::from(bytes_max);
         self.ahead_bytes += bytes as f64 - f64::from(bytes_max);
         self.rate.record(bytes as f64, now_ms);
     }

@@ -13,7 +13,9 @@ use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;
 
 /// Clients give up on a fetch after 30 s.
-const RECORDS_WAIT_MS: i64 = 10_000;
+pub(super) const RECORDS_WAIT_MS: i64 = 10_000;
+/// Dead letters wait this long for a job.
+pub(super) const HUNG_MS: i64 = 60_000;
 
 pub(super) struct Read {
     pub request: RemoteRead,
@@ -62,14 +64,23 @@ impl Read {
         self.answer(result, replicas, world);
     }
 
-    /// Ends a read that has got no turn. A dead letter learns whether the queue moves, because it gives up on a store that hangs.
-    pub fn turn_away(&mut self, moved_ms: i64, replicas: &mut Replicas, world: &World<'_>) {
-        let is_moving = moved_ms >= world.now.mono_ms - RECORDS_WAIT_MS;
-        match self.request.client {
-            ClientKey::DEAD_LETTERS if is_moving => {
-                self.answer(Err(ErrorCode::ThrottlingQuotaExceeded), replicas, world)
-            }
-            _ => self.time_out(replicas, world),
+    /// No client waits for such a read, and a second attempt would wait behind all other dead letters.
+    pub fn is_for_dead_letters(&self) -> bool {
+        self.request.client == ClientKey::DEAD_LETTERS
+    }
+
+    /// Call this when a job begins to serve the read.
+    pub fn on_started(&mut self, now_ms: i64) {
+        if self.is_for_dead_letters() {
+            self.deadline_ms = now_ms + HUNG_MS;
+        }
+    }
+
+    /// Ends a read that the store has not answered in time. A dead letter then gives up on its original.
+    pub fn give_up(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        match self.is_for_dead_letters() {
+            true => self.answer(Err(ErrorCode::RequestTimedOut), replicas, world),
+            false => self.time_out(replicas, world),
         }
     }
 }
@@ -103,7 +114,8 @@ impl ReadQueue {
             if let Some(earlier) = queue.iter_mut().find(|earlier| read.repeats(earlier, replicas)) {
                 return Some(std::mem::replace(earlier, read));
             }
-            if *fetches < fetches_max || queue.is_empty() {
+            // Their memory pool bounds the reads for dead letters.
+            if *fetches < fetches_max || queue.is_empty() || read.is_for_dead_letters() {
                 *fetches += 1;
                 queue.push_back(read);
                 return None;
@@ -135,8 +147,8 @@ impl ReadQueue {
         Some(read)
     }
 
-    /// Answers the reads whose time is up, and drops the searches that nobody waits for.
-    pub fn expire(&mut self, moved_ms: i64, replicas: &mut Replicas, world: &World<'_>) {
+    /// Answers the reads whose time is up, and drops the searches that nobody waits for. Dead letters wait until their readers hang.
+    pub fn expire(&mut self, do_readers_hang: bool, replicas: &mut Replicas, world: &World<'_>) {
         let now_ms = world.now.mono_ms;
         for client in Vec::from_iter(self.clients.iter().map(|(client, _)| client)) {
             let stays = |read: &mut Read| {
@@ -144,10 +156,14 @@ impl ReadQueue {
                 if read.deadline_ms > now_ms && (is_fetch || is_awaited) {
                     return true;
                 }
-                read.turn_away(moved_ms, replicas, world);
+                let waits = read.is_for_dead_letters() && is_awaited && !do_readers_hang;
+                if !waits {
+                    read.give_up(replicas, world);
+                }
                 read.deadline_ms = now_ms + RECORDS_WAIT_MS;
-                self.fetches -= usize::from(is_fetch && !is_awaited);
-                is_fetch && is_awaited
+                let stays = if read.is_for_dead_letters() { waits } else { is_fetch && is_awaited };
+                self.fetches -= usize::from(is_fetch && !stays);
+                stays
             };
             self.clients.update(client, |queue| queue.retain_mut(stays));
         }

@@ -10,7 +10,7 @@ use tiering::{Job, JobResult, ReadError, RemoteRecords};
 
 use super::fetch_quota::FetchQuota;
 use super::late_records::{LateRecords, answers};
-use super::read_queue::{Read, ReadQueue};
+use super::read_queue::{HUNG_MS, RECORDS_WAIT_MS, Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
@@ -18,6 +18,7 @@ use crate::world::World;
 
 struct RunningJob {
     key: PartitionKey,
+    began_ms: i64,
     /// A job that reads ahead has no client, and neither it nor a search has a query.
     client: Option<ClientKey>,
     query: Option<RecordQuery>,
@@ -40,8 +41,6 @@ pub(super) struct Reads {
     expiry_ms: i64,
     quota: FetchQuota,
     throttled_until_ms: Option<i64>,
-    /// The latest time at which a dead letter's read succeeded, or only the quota kept the next one from beginning.
-    dead_letters_moved_ms: i64,
 }
 
 impl Reads {
@@ -57,7 +56,6 @@ impl Reads {
             expiry_ms: i64::MAX,
             quota: FetchQuota::new(config),
             throttled_until_ms: None,
-            dead_letters_moved_ms: i64::MIN,
         }
     }
 
@@ -92,12 +90,12 @@ impl Reads {
         if let Some(mut unqueued) =
             self.waiting.add(read, world.config.remote_log_reader_max_pending_tasks as usize, replicas)
         {
-            unqueued.turn_away(self.dead_letters_moved_ms, replicas, world);
+            unqueued.time_out(replicas, world);
         }
     }
 
     /// Gives a read the records, the failure or the running job of an earlier fetch that is over. Returns the read otherwise.
-    fn reuse(&mut self, read: Read, replicas: &mut Replicas, world: &World<'_>) -> Option<Read> {
+    fn reuse(&mut self, mut read: Read, replicas: &mut Replicas, world: &World<'_>) -> Option<Read> {
         let (key, Some(query)) = (read.request.key, read.shared_query()) else { return Some(read) };
         if let Some(records) = read.is_awaited(replicas).then(|| self.late.take(key, &query)).flatten() {
             deliver(read, &query, records, replicas, world);
@@ -115,6 +113,7 @@ impl Reads {
                 && job.read.as_ref().is_none_or(|earlier| !earlier.is_awaited(replicas))
         };
         let Some(job) = self.running.values_mut().find(is_match) else { return Some(read) };
+        read.on_started(job.began_ms);
         job.read.replace(read)?.time_out(replicas, world);
         None
     }
@@ -127,17 +126,23 @@ impl Reads {
         self.running.len() < config.remote_log_reader_threads as usize
     }
 
-    /// A client leaves a fifth of the readers to the others, because one read can take seconds.
+    /// Whether hung jobs have all readers that dead letters may use.
+    fn do_readers_hang(&self, world: &World<'_>) -> bool {
+        let hung = self.running.values().filter(|job| world.now.mono_ms - job.began_ms >= HUNG_MS);
+        let own = hung.clone().filter(|job| job.client == Some(ClientKey::DEAD_LETTERS));
+        hung.count() >= world.config.remote_log_reader_threads as usize || own.count() >= client_jobs_max(world.config)
+    }
+
     fn take_next(&mut self, world: &World<'_>) -> Option<Read> {
-        let jobs_max = (world.config.remote_log_reader_threads as usize * 4 / 5).max(1);
+        let jobs_max = client_jobs_max(world.config);
         if self.waiting.fetches() > 0 && self.throttled_until_ms.is_none() {
-            let wait_ms = self.quota.wait_ms(world.config, world.now.mono_ms);
+            // A job that hangs must not hold a small quota for ever.
+            let recent = self.running.values().filter(|job| world.now.mono_ms - job.began_ms < RECORDS_WAIT_MS);
+            let reserved_bytes = recent.filter_map(|job| job.query).map(|query| f64::from(query.bytes_max)).sum();
+            let wait_ms = self.quota.wait_ms(reserved_bytes, world.config, world.now.mono_ms);
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
-        if self.throttled_until_ms.is_some() && has_room(ClientKey::DEAD_LETTERS) {
-            self.dead_letters_moved_ms = world.now.mono_ms;
-        }
         self.waiting.take_next(has_room, self.throttled_until_ms.is_some())
     }
 
@@ -196,17 +201,18 @@ impl Reads {
             },
         };
         match job {
-            Ok(job) => self.run(key, Some(read), job, outcomes),
+            Ok(job) => self.run(key, Some(read), job, world.now.mono_ms, outcomes),
             Err(failure) => self.on_failure(key, Some(read), &failure, partitions, world),
         }
     }
 
-    fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, outcomes: &mut Vec<Outcome>) {
+    fn run(&mut self, key: PartitionKey, mut read: Option<Read>, job: Job, began_ms: i64, outcomes: &mut Vec<Outcome>) {
+        read.iter_mut().for_each(|read| read.on_started(began_ms));
         self.next_job += 1;
         let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
         let client = read.as_ref().map(|read| read.request.client);
-        self.running.insert(self.next_job, RunningJob { key, client, query, read });
+        self.running.insert(self.next_job, RunningJob { key, began_ms, client, query, read });
         outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
     }
 
@@ -243,7 +249,7 @@ impl Reads {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let Some(RunningJob { client, query, read, .. }) = self.running.remove(&job) else { return };
+        let Some(RunningJob { query, read, .. }) = self.running.remove(&job) else { return };
         // The store has delivered these bytes, even if their fetch is over.
         let bytes = if let JobResult::Records(Ok(records)) = &result { records.bytes.len() } else { 0 };
         query.iter().for_each(|query| self.quota.end(query.bytes_max, bytes, world.now.mono_ms));
@@ -260,9 +266,6 @@ impl Reads {
             JobResult::Records(Ok(records)) => records,
             _ => return,
         };
-        if client == Some(ClientKey::DEAD_LETTERS) {
-            self.dead_letters_moved_ms = world.now.mono_ms;
-        }
         let query = query.expect("a job returns the result of its kind");
         let mut entry = partitions.get_mut(&key);
         entry.iter_mut().for_each(|entry| entry.read_failure = None);
@@ -280,7 +283,7 @@ impl Reads {
             && let Some(last) = records.headers.last()
             && let Some(job) = entry.state.remote().read_ahead(partition.log(), last.next_offset())
         {
-            self.run(key, None, job, outcomes);
+            self.run(key, None, job, world.now.mono_ms, outcomes);
         }
         deliver(read, &query, records, replicas, world);
     }
@@ -288,10 +291,12 @@ impl Reads {
     /// This also drops the reads that nobody waits for any more.
     fn expire(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         let is_due = |read: &mut Read| read.deadline_ms <= world.now.mono_ms;
-        let mut late: Vec<Read> = self.running.values_mut().filter_map(|job| job.read.take_if(is_due)).collect();
-        late.extend(self.unloaded.extract_if(.., |read| is_due(read) || !read.is_awaited(replicas)));
-        late.iter_mut().for_each(|read| read.time_out(replicas, world));
-        self.waiting.expire(self.dead_letters_moved_ms, replicas, world);
+        for mut read in self.running.values_mut().filter_map(|job| job.read.take_if(is_due)) {
+            read.give_up(replicas, world);
+        }
+        let unloaded = Vec::from_iter(self.unloaded.extract_if(.., |read| is_due(read) || !read.is_awaited(replicas)));
+        unloaded.into_iter().for_each(|mut read| read.time_out(replicas, world));
+        self.waiting.expire(self.do_readers_hang(world), replicas, world);
         for mut read in self.failed.extract_if(.., is_due) {
             read.answer(Err(ErrorCode::KafkaStorageError), replicas, world);
         }
@@ -301,6 +306,11 @@ impl Reads {
         let earliest_ms = all.map(|read| read.deadline_ms).min();
         self.expiry_ms = earliest_ms.map_or(i64::MAX, |at_ms| at_ms.max(world.now.mono_ms + 20));
     }
+}
+
+/// A client leaves a fifth of the readers to the others, because one read can take seconds.
+fn client_jobs_max(config: &NodeConfig) -> usize {
+    (config.remote_log_reader_threads as usize * 4 / 5).max(1)
 }
 
 fn deliver(mut read: Read, query: &RecordQuery, records: RemoteRecords, replicas: &mut Replicas, world: &World<'_>) {

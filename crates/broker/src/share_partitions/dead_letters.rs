@@ -36,7 +36,7 @@ const OUTAGE_GAP_MS: i64 = 600_000;
 pub(crate) const PRODUCE_TIMEOUT_MS: i32 = 20_000;
 /// Once reads have failed for this long, the dead letters of unreadable originals get only headers.
 const READ_PATIENCE_MS: i64 = 60_000;
-/// A failed remote read takes seconds, so each one gives up on this many times the offsets of the one before.
+/// A failed remote read takes half a second at least, so each one gives up on this many times the offsets of the one before.
 const REMOTE_SKIP_FACTOR: i64 = 8;
 const READ_BYTES: u32 = 1 << 20;
 
@@ -46,9 +46,9 @@ enum Step {
     Idle,
     /// The share partition waits for memory.
     Waiting,
-    /// If the read fails for good, it gives up on the offsets below `skip_end` at most.
+    /// `remote_end` is the end of the remote records, if the read asks for those.
     Reading {
-        skip_end: Offset,
+        remote_end: Option<Offset>,
     },
     /// A worker encodes the first of the dead letters that begin at these offsets.
     Encoding {
@@ -91,8 +91,6 @@ pub(super) struct DeadLetterQueue {
     refusal: Option<Refusal>,
     /// No read of originals has succeeded since this time.
     unreadable_since_ms: Option<i64>,
-    /// The end of the latest read.
-    last_read_ms: i64,
     /// The number of offsets whose originals the latest read has given up on.
     skipped: i64,
     /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
@@ -228,9 +226,7 @@ impl SharePartitions {
             queue.unreadable_since_ms = None;
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
-        // The next local record may be intact.
-        let skip_end = remote_end.map_or(offset, |end| end.min(offset + queue.skipped * REMOTE_SKIP_FACTOR));
-        queue.step = Step::Reading { skip_end: skip_end.max(offset + 1) };
+        queue.step = Step::Reading { remote_end };
         // The read holds memory that all groups share, so it must not wait behind a client's fetches.
         let read = (OperationKind::ReadDeadLetters(offset), query);
         let id = self.begin_read(key, read, ClientKey::DEAD_LETTERS, replicas, world);
@@ -244,17 +240,18 @@ impl SharePartitions {
         result: Result<ReadAnswer, ErrorCode>,
         world: &World<'_>,
     ) {
-        let Some((Step::Reading { skip_end }, queue)) = self.finish_step(key) else { return };
-        let waited_ms = world.now.mono_ms - std::mem::replace(&mut queue.last_read_ms, world.now.mono_ms);
+        let Some((Step::Reading { remote_end }, queue)) = self.finish_step(key) else { return };
         if queue.letters.keys().next() != Some(&offset) {
             // An earlier dead letter has arrived meanwhile.
             return;
         }
-        if matches!(result, Err(ErrorCode::ThrottlingQuotaExceeded)) {
-            // Remote storage was not asked, so the time since the last result does not count as a failure.
-            queue.unreadable_since_ms.iter_mut().for_each(|since_ms| *since_ms += waited_ms);
-            return queue.back_off(world.now.mono_ms, world.now.mono_ms);
-        }
+        let skip_end = match remote_end {
+            // The store hangs.
+            Some(end) if matches!(result, Err(ErrorCode::RequestTimedOut)) => end,
+            Some(end) => (offset + (queue.skipped * REMOTE_SKIP_FACTOR).max(1)).min(end),
+            // The next record may be intact.
+            None => offset + 1,
+        };
         // The log may have changed under the read, a repair may restore the records, or another leader has to copy them.
         let may_pass = matches!(result, Ok(_) | Err(ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower));
         let log = match result {

@@ -433,7 +433,34 @@ fn dead_letters_leave_their_partition_soon_after_the_first_minute_of_a_remote_ou
         assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(0, 399, REJECT)]).acknowledge_error, 0);
         cluster.run(50_000);
         assert_eq!(cluster.dead_letter_sizes(), []);
-        cluster.run(80_000);
+        cluster.run(25_000);
         assert_eq!(cluster.dead_letter_sizes(), [None; 400]);
     }
+}
+
+/// The dead-letter topic's large limit lets one partition read at a time, and each read takes 20 s of the quota.
+#[test]
+fn the_dead_letters_of_many_partitions_pass_a_small_remote_fetch_quota() {
+    let settings = format!(
+        "{}remote.log.manager.fetch.max.bytes.per.second=10\nrlmm.config.remote.log.metadata.topic.replication.factor=1\n\
+         rlmm.config.remote.log.metadata.topic.min.isr=1\n",
+        tiered::SETTINGS
+    );
+    let (mut cluster, topic) = share_fetch::queue_with(1, &settings, 12, &tiered::TIERED);
+    (0..12).for_each(|partition| _ = cluster.produce_somewhere(PartitionKey::new(topic, partition), &"x".repeat(150)));
+    cluster.copy_dead_letters(&[("max.message.bytes", "20000000")]);
+    cluster.set_configs(GROUP, "g", &[("share.delivery.count.limit", "2")]);
+    for is_last in [false, true] {
+        let mut consumer = Consumer { partitions: 12, ..cluster.share_consumer("a", topic) };
+        (0..12).for_each(|_| _ = cluster.share_fetch(&mut consumer, 100, &[]));
+        if is_last {
+            cluster.set("local.retention.ms", "1");
+            cluster.await_local_start(topic, 1);
+        }
+        cluster.disconnect(&consumer);
+    }
+    cluster.run(100_000);
+    assert!(cluster.dead_letter_sizes().len() < 8, "the quota delays the reads");
+    cluster.run(200_000);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(150); 12]);
 }
