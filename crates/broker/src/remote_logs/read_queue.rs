@@ -14,13 +14,17 @@ use crate::world::World;
 
 /// Clients give up on a fetch after 30 s.
 pub(super) const RECORDS_WAIT_MS: i64 = 10_000;
-/// Dead letters wait this long for a job.
+/// A read for dead letters waits this long for the store.
 pub(super) const HUNG_MS: i64 = 60_000;
+/// A job that fails after this time counts as one that the store has not answered.
+const SLOW_FAILURE_MS: i64 = 2_000;
 
 pub(super) struct Read {
     pub request: RemoteRead,
     pub began_ms: i64,
     pub deadline_ms: i64,
+    /// The duration of its jobs that have failed slowly.
+    failed_ms: i64,
     is_answered: bool,
 }
 
@@ -28,7 +32,13 @@ impl Read {
     pub fn new(request: RemoteRead, now_ms: i64) -> Read {
         let wait_ms =
             if let RemoteQuery::Search { timeout_ms, .. } = request.query { timeout_ms } else { RECORDS_WAIT_MS };
-        Read { request, began_ms: now_ms, deadline_ms: now_ms.saturating_add(wait_ms), is_answered: false }
+        Read {
+            request,
+            began_ms: now_ms,
+            deadline_ms: now_ms.saturating_add(wait_ms),
+            failed_ms: 0,
+            is_answered: false,
+        }
     }
 
     /// A search has none.
@@ -72,8 +82,17 @@ impl Read {
     /// Call this when a job begins to serve the read.
     pub fn on_started(&mut self, now_ms: i64) {
         if self.is_for_dead_letters() {
-            self.deadline_ms = now_ms + HUNG_MS;
+            self.deadline_ms = now_ms + HUNG_MS - self.failed_ms;
         }
+    }
+
+    /// Returns whether the read gets another job after one that has failed. Only this read knows how long the store has had it.
+    pub fn retries_after(&mut self, job_began_ms: i64, now_ms: i64) -> bool {
+        let retries = self.is_for_dead_letters() && now_ms - job_began_ms >= SLOW_FAILURE_MS;
+        if retries {
+            (self.failed_ms, self.deadline_ms) = (HUNG_MS - (self.deadline_ms - now_ms), now_ms + RECORDS_WAIT_MS);
+        }
+        retries
     }
 
     /// Ends a read that the store has not answered in time. A dead letter then gives up on its original.
@@ -147,7 +166,7 @@ impl ReadQueue {
         Some(read)
     }
 
-    /// Answers the reads whose time is up, and drops the searches that nobody waits for. Dead letters wait until their readers hang.
+    /// Answers the reads whose time is up, and drops the searches that nobody waits for. Dead letters wait unless their readers hang.
     pub fn expire(&mut self, do_readers_hang: bool, replicas: &mut Replicas, world: &World<'_>) {
         let now_ms = world.now.mono_ms;
         for client in Vec::from_iter(self.clients.iter().map(|(client, _)| client)) {
@@ -156,7 +175,8 @@ impl ReadQueue {
                 if read.deadline_ms > now_ms && (is_fetch || is_awaited) {
                     return true;
                 }
-                let waits = read.is_for_dead_letters() && is_awaited && !do_readers_hang;
+                let waits =
+                    read.is_for_dead_letters() && is_awaited && !(do_readers_hang && now_ms - read.began_ms >= HUNG_MS);
                 if !waits {
                     read.give_up(replicas, world);
                 }

@@ -69,7 +69,10 @@ impl Reads {
 
     /// [`Reads::poll`] has to follow.
     pub fn add(&mut self, request: RemoteRead, now_ms: i64) {
-        let read = Read::new(request, now_ms);
+        self.enqueue(Read::new(request, now_ms));
+    }
+
+    fn enqueue(&mut self, read: Read) {
         self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
         self.arrived.push(read);
     }
@@ -113,7 +116,7 @@ impl Reads {
                 && job.read.as_ref().is_none_or(|earlier| !earlier.is_awaited(replicas))
         };
         let Some(job) = self.running.values_mut().find(is_match) else { return Some(read) };
-        read.on_started(job.began_ms);
+        read.on_started(world.now.mono_ms);
         job.read.replace(read)?.time_out(replicas, world);
         None
     }
@@ -207,7 +210,10 @@ impl Reads {
     }
 
     fn run(&mut self, key: PartitionKey, mut read: Option<Read>, job: Job, began_ms: i64, outcomes: &mut Vec<Outcome>) {
-        read.iter_mut().for_each(|read| read.on_started(began_ms));
+        if let Some(read) = &mut read {
+            read.on_started(began_ms);
+            self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
+        }
         self.next_job += 1;
         let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
@@ -249,13 +255,16 @@ impl Reads {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let Some(RunningJob { query, read, .. }) = self.running.remove(&job) else { return };
+        let Some(RunningJob { began_ms, query, mut read, .. }) = self.running.remove(&job) else { return };
         // The store has delivered these bytes, even if their fetch is over.
         let bytes = if let JobResult::Records(Ok(records)) = &result { records.bytes.len() } else { 0 };
         query.iter().for_each(|query| self.quota.end(query.bytes_max, bytes, world.now.mono_ms));
         self.throttled_until_ms = None;
         let records = match result {
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => {
+                if let Some(read) = read.take_if(|read| read.retries_after(began_ms, world.now.mono_ms)) {
+                    self.enqueue(read);
+                }
                 return self.on_failure(key, read, &failure, partitions, world);
             }
             JobResult::Offset(Ok(found)) => {

@@ -45,7 +45,7 @@ enum Step {
     #[default]
     Idle,
     /// The share partition waits for memory.
-    Waiting,
+    Waiting(Tier),
     /// `remote_end` is the end of the remote records, if the read asks for those.
     Reading {
         remote_end: Option<Offset>,
@@ -89,8 +89,8 @@ pub(super) struct DeadLetterQueue {
     step: Step,
     outage: Option<Outage>,
     refusal: Option<Refusal>,
-    /// No read of originals has succeeded since this time.
-    unreadable_since_ms: Option<i64>,
+    /// The sum of the backoffs since the reads of originals began to fail. Waits for memory, a reader or a quota do not count.
+    unreadable_ms: Option<i64>,
     /// The number of offsets whose originals the latest read has given up on.
     skipped: i64,
     /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
@@ -103,7 +103,7 @@ impl DeadLetterQueue {
     }
 
     pub fn is_waiting(&self) -> bool {
-        matches!(self.step, Step::Waiting)
+        matches!(self.step, Step::Waiting(_))
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -112,7 +112,7 @@ impl DeadLetterQueue {
 
     pub fn push(&mut self, &FailedRecords { offsets, delivery_count, cause, .. }: &FailedRecords) {
         if self.is_empty() {
-            (self.unreadable_since_ms, self.skipped) = (None, 0);
+            (self.unreadable_ms, self.skipped) = (None, 0);
         }
         self.letters.insert(offsets.start, DeadLetters { offsets, delivery_count, cause });
     }
@@ -123,13 +123,18 @@ impl DeadLetterQueue {
         Some(OffsetRange::new(first.offsets.start, last.offsets.end))
     }
 
-    fn back_off(&mut self, since_ms: i64, now_ms: i64) {
-        self.step = Step::Backoff { until_ms: now_ms + (now_ms - since_ms).clamp(BACKOFF_MIN_MS, BACKOFF_MAX_MS) };
+    /// Returns the length of the backoff.
+    fn back_off(&mut self, failing_ms: i64, now_ms: i64) -> i64 {
+        let backoff_ms = failing_ms.clamp(BACKOFF_MIN_MS, BACKOFF_MAX_MS);
+        self.step = Step::Backoff { until_ms: now_ms + backoff_ms };
+        backoff_ms
     }
 
     /// The reason that `zwirn why` gives for the delay.
     pub fn obstacle(&self) -> Option<&str> {
-        let unreadable = self.unreadable_since_ms.map(|_| "the original record cannot be read");
+        let unreadable = self.unreadable_ms.map(|_| "the original record cannot be read");
+        let is_remote = matches!(self.step, Step::Waiting(Tier::Remote) | Step::Reading { remote_end: Some(_) });
+        let unreadable = unreadable.or(is_remote.then_some("it waits for the original record from remote storage"));
         self.outage.as_ref().map(|outage| outage.reason.as_str()).or(unreadable).filter(|_| !self.is_empty())
     }
 
@@ -157,7 +162,7 @@ impl SharePartitions {
             queue.step = Step::Idle;
         }
         if matches!(queue.step, Step::Idle) && !queue.letters.is_empty() {
-            queue.step = Step::Waiting;
+            queue.step = Step::Waiting(Tier::Local);
             let client = cached.client;
             self.dead_letter_budget.wait(Tier::Local, client, key, self.read_reservation(key, world));
         }
@@ -215,15 +220,15 @@ impl SharePartitions {
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
         let remote_end = Some(log.remote_head()).filter(|head| head.contains(&offset)).map(|head| head.end);
         if remote_end.is_some() && admitted == Tier::Local {
-            queue.step = Step::Waiting;
+            queue.step = Step::Waiting(Tier::Remote);
             return self.dead_letter_budget.wait(Tier::Remote, client, key, bytes);
         }
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
-        let upto = if queue.unreadable_since_ms.is_some() { Offset::MAX } else { end };
+        let upto = if queue.unreadable_ms.is_some() { Offset::MAX } else { end };
         let query = RecordQuery { offset, upto, bytes_max: READ_BYTES, with_aborted: false, with_bytes: true };
         let Some(query) = ReadQuery::of(log, query, |read| read.with_batches_up_to(bytes)) else {
             let end = if offset < log.log_start_offset() { log.log_start_offset() } else { end };
-            queue.unreadable_since_ms = None;
+            queue.unreadable_ms = None;
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
         queue.step = Step::Reading { remote_end };
@@ -265,15 +270,16 @@ impl SharePartitions {
             Ok(ReadAnswer::Records(records)) => records.plan.loaded,
             _ => None,
         };
-        let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
+        let failing_ms = queue.unreadable_ms.take().unwrap_or(0);
         let has_warned = std::mem::take(&mut queue.skipped) > 0;
         let originals = match log.filter(|log| !log.is_empty()) {
             Some(log) => Originals::Batches(log),
             None => {
-                queue.unreadable_since_ms = Some(since_ms).filter(|_| may_pass);
-                if may_pass && world.now.mono_ms - since_ms < READ_PATIENCE_MS {
-                    return queue.back_off(since_ms, world.now.mono_ms);
+                if may_pass && failing_ms < READ_PATIENCE_MS {
+                    queue.unreadable_ms = Some(failing_ms + queue.back_off(failing_ms, world.now.mono_ms));
+                    return;
                 }
+                queue.unreadable_ms = may_pass.then_some(failing_ms);
                 queue.skipped = skip_end - offset;
                 if !has_warned {
                     let ((group, topic), partition) = (self.names(key), key.0.partition);
@@ -394,7 +400,7 @@ impl SharePartitions {
                 let since_ms = ongoing.map_or(now_ms, |outage| outage.since_ms);
                 queue.outage = Some(Outage { since_ms, latest_ms: now_ms, reason: reason.clone() });
                 if now_ms - since_ms < PATIENCE_MS {
-                    queue.back_off(since_ms, now_ms);
+                    queue.back_off(now_ms - since_ms, now_ms);
                     return queue.put_back(letters);
                 }
                 reason

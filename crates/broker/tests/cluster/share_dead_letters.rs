@@ -433,7 +433,7 @@ fn dead_letters_leave_their_partition_soon_after_the_first_minute_of_a_remote_ou
         assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(0, 399, REJECT)]).acknowledge_error, 0);
         cluster.run(50_000);
         assert_eq!(cluster.dead_letter_sizes(), []);
-        cluster.run(25_000);
+        cluster.run(35_000);
         assert_eq!(cluster.dead_letter_sizes(), [None; 400]);
     }
 }
@@ -459,8 +459,13 @@ fn the_dead_letters_of_many_partitions_pass_a_small_remote_fetch_quota() {
         }
         cluster.disconnect(&consumer);
     }
-    cluster.run(100_000);
-    assert!(cluster.dead_letter_sizes().len() < 8, "the quota delays the reads");
-    cluster.run(200_000);
+    // The store fails briefly, and each failed partition then waits minutes for its next turn.
+    for round in 0..14 {
+        for (fault, ms) in [(remote::mem::FaultMode::Unavailable, 4_000), (remote::mem::FaultMode::None, 21_000)] {
+            cluster.store.set_fault(fault);
+            cluster.run(ms);
+        }
+        assert!(round > 3 || cluster.dead_letter_sizes().len() < 8, "the quota delays the reads");
+    }
     assert_eq!(cluster.dead_letter_sizes(), [Some(150); 12]);
 }
