@@ -170,7 +170,8 @@ impl History {
                 let what = format!("{by} hides offset {}, although the offsets from {start} on must exist", end - 1);
                 (Checker::RemoteRetention, what)
             }),
-            Observation::Search { .. } if self.may_diverge => None,
+            // ListOffsets has no topic id, so the successor of a deleted topic may have answered.
+            Observation::Search { .. } if self.may_diverge || self.is_deleted => None,
             Observation::Search { timestamp, batch, found } => {
                 let first = self.committed_from(start).find(|(_, of)| of.timestamp >= timestamp).map(|(id, _)| id.base);
                 let is_late = batch.base >= start && first.is_some_and(|first| found < 0 || found > first);

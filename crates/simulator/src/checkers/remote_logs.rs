@@ -215,7 +215,7 @@ impl RemoteLogs {
         self.stored.extract_if(.., |key, _| !complete.contains(key.as_str())).collect()
     }
 
-    /// The operator reports this too, because it may enable tiering again before the next check.
+    /// The operator reports this too, because it may enable tiering again, or all nodes may restart, before the next check.
     pub fn on_untiered(&mut self) {
         (self.is_purging, self.purge_end) = (true, None);
     }

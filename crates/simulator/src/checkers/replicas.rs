@@ -27,12 +27,20 @@ pub struct Replicas {
 
 impl Replicas {
     pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Violations) {
+        // A replica stays in the ISR while it rebuilds a missing segment.
+        let is_rebuilding = status.broker.as_ref().is_some_and(|broker| broker.damaged_replicas > 0);
         for partition in status.broker.iter().flat_map(|broker| &broker.partitions) {
-            self.check_partition(status.node_id, partition, disk, violations);
+            self.check_partition((status.node_id, is_rebuilding), partition, disk, violations);
         }
     }
 
-    fn check_partition(&mut self, id: i32, partition: &PartitionStatus, disk: &MemDisk, violations: &mut Violations) {
+    fn check_partition(
+        &mut self,
+        (id, is_rebuilding): (i32, bool),
+        partition: &PartitionStatus,
+        disk: &MemDisk,
+        violations: &mut Violations,
+    ) {
         if !partition.isr.contains(&id) {
             return;
         }
@@ -53,7 +61,7 @@ impl Replicas {
                 if next <= partition.log_start && !(self.is_tiered && base == expected) {
                     continue;
                 }
-                if base < expected || (base > expected && !is_compacted) {
+                if base < expected || (base > expected && !is_compacted && !is_rebuilding) {
                     violations.report(
                         Checker::Replicas,
                         format!("{topic}-{number} on node {id} continues at {base}, expected {expected}"),

@@ -229,9 +229,15 @@ impl Fetcher {
                 }
             }
         }
+        let whole_bytes: usize = Batches::new(partition.records.bytes()).flatten().map(|batch| batch.bytes.len()).sum();
         let offsets = acquired.iter().flat_map(|range| range.first_offset..=range.last_offset);
         let keys = offsets.map(|offset| (partition.partition_index, offset));
-        self.gaps.extend(keys.filter(|key| !received[before..].contains(key)));
+        let gaps = Vec::from_iter(keys.filter(|key| !received[before..].contains(key)));
+        // A node does not verify a batch that it has just appended, and a flipped length makes the batch look cut off.
+        if !gaps.is_empty() && checkers.scrub.has_flip(exchange.node) && partition.records.len() > whole_bytes {
+            return Err("a batch is incomplete".to_owned());
+        }
+        self.gaps.extend(gaps);
         if !self.gaps.is_empty() && !checkers.acknowledged.is_compacted {
             checkers.violation(Checker::Share, format!("a response lacks some of the records of {acquired:?}"));
         }

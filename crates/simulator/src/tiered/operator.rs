@@ -261,9 +261,7 @@ impl<'a> Operator<'a> {
                 self.request_archive();
             }
             Removal::DisableTiering if is_due || !was_tiered => {
-                if !was_tiered {
-                    self.world.checkers.remote_logs.on_untiered();
-                }
+                self.world.checkers.remote_logs.on_untiered();
                 self.send(format!("set tiered to {}", !was_tiered), requests::set_tiered(!was_tiered));
             }
             Removal::UncleanElection if is_due => self.elect_uncleanly((ARCHIVE, number)),
