@@ -177,6 +177,10 @@ impl Context {
         }
     }
 
+    pub fn random_up_to(&mut self, max: usize) -> usize {
+        self.rng.usize(..=max)
+    }
+
     pub fn random_id(&mut self) -> Uuid {
         let mut bytes = [0; 16];
         self.rng.fill(&mut bytes);

@@ -1,5 +1,7 @@
 //! TxnOffsetCommit: offsets that take effect when their transaction commits.
 
+use std::collections::BTreeSet;
+
 use coordinator::{OFFSETS_TOPIC, Producer, VerificationGuard};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
@@ -109,10 +111,13 @@ fn refuse_at_limit(
     let is_full = |partition| shard.open_offset_count(request.producer_id, group, partition) >= PARTITION_OFFSETS_MAX;
     let limit = match max.filter(|max| count >= *max) {
         Some(max) => Limit::PendingOffsets(max),
-        None => partitions_of(request).any(is_full).then_some(Limit::PendingPartitionOffsets(PARTITION_OFFSETS_MAX))?,
+        None => BTreeSet::from_iter(partitions_of(request))
+            .into_iter()
+            .any(is_full)
+            .then_some(Limit::PendingPartitionOffsets(PARTITION_OFFSETS_MAX))?,
     };
     gateway.report_refusal(call.cx, limit, call.world.now);
-    // Clients retry after this error. One transaction cannot reach a limit, so others end meanwhile.
+    // Clients retry after this error, until another transaction ends or their own times out.
     Some(refuse(call, request, ErrorCode::CoordinatorLoadInProgress))
 }
 

@@ -120,8 +120,7 @@ impl ClassicGroup {
 
     fn join_new(&mut self, join: JoinAttempt, cx: &mut Context, now: Now) -> Result<(), JoinError> {
         let prefix = join.member.instance.as_ref().unwrap_or(&join.member.client.client_id);
-        let random = cx.random_id();
-        let new_id = format!("{prefix}-{}", hyphenated(random));
+        let new_id = format!("{prefix}-{}", hyphenated(cx.random_id()));
         if let Some(instance) = &join.member.instance {
             if let Some(old_id) = self.static_members.get(instance).cloned() {
                 self.replace_static(&old_id, new_id, join, cx, now);
@@ -132,7 +131,7 @@ impl ClassicGroup {
             // DIFFERS: Kafka keeps any number of unused member ids. Zwirn keeps 20,000, and a client whose id was dropped asks for another.
             if self.pending.len() >= PENDING_IDS_MAX {
                 // A client can influence any order but a random one.
-                let at = usize::from(u16::from_be_bytes([random.0[0], random.0[1]])) % PENDING_IDS_MAX;
+                let at = cx.random_up_to(PENDING_IDS_MAX - 1);
                 self.pending.remove(&self.pending.keys().nth(at).expect("the map is full").clone());
             }
             self.pending.insert(new_id.clone(), until_ms);

@@ -84,7 +84,7 @@ impl OffsetStore {
 
     /// Applies the commits and deletions of the write `written`. Returns whether it committed any offset.
     pub fn apply(&mut self, group: &str, changes: Vec<OffsetChange>, written: Ticket) -> bool {
-        let (mut has_commit, mut changed) = (false, 0);
+        let (mut has_commit, mut changed, mut has_dropped_pending) = (false, 0, false);
         // Most commits find their group, and need no copy of its id.
         let offsets = match self.committed.get_mut(group) {
             Some(offsets) => offsets,
@@ -93,11 +93,11 @@ impl OffsetStore {
         for (topic, partition, offset) in changes {
             has_commit |= offset.is_some();
             if offset.is_none() {
-                self.pending.delete(group, &topic, partition, written);
+                has_dropped_pending |= self.pending.delete(group, &topic, partition, written);
             }
             changed += offsets.put(&topic, partition, offset);
         }
-        self.changed.note(group, changed);
+        self.changed.note(group, if has_dropped_pending { ChangedGroups::LARGE } else { changed });
         if offsets.is_empty() {
             self.committed.remove(group);
         }

@@ -111,11 +111,11 @@ impl PendingOffsets {
     }
 
     /// Removes the pending offsets that were written before a deletion. A later non-transactional commit does not
-    /// remove them: readers of stable offsets still wait until the transaction ends.
-    pub fn delete(&mut self, group: &str, topic: &str, partition: i32, written: Ticket) {
-        for key in self.keys_of(group, topic, partition, |_, ticket| ticket < written) {
-            self.remove(&key);
-        }
+    /// remove them: readers of stable offsets still wait until the transaction ends. Returns whether there were any.
+    pub fn delete(&mut self, group: &str, topic: &str, partition: i32, written: Ticket) -> bool {
+        let keys = self.keys_of(group, topic, partition, |_, ticket| ticket < written);
+        keys.iter().for_each(|key| _ = self.remove(key));
+        !keys.is_empty()
     }
 
     pub fn delete_group(&mut self, group: &str, written: Ticket) {

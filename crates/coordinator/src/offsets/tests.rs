@@ -266,3 +266,20 @@ fn ended_transactions_leave_room_in_a_partition_behind_the_backlog_of_another_pr
     }
     assert!(shard.pending_offset_count("g") < 1_000 && shard.stored_offset_count("g") <= 1_001);
 }
+
+#[test]
+fn a_deleted_topic_frees_the_memory_of_a_large_group_after_a_wait() {
+    let (mut shard, mut bytes) = (shard(), 0);
+    without_transaction(&mut shard, 1);
+    many_in_transaction(&mut shard, 1, 0..1_000, 1);
+    let mut measure = |shard: &mut GroupShard| {
+        settle(shard);
+        bytes = shard.take_footprints().last().map_or(bytes, |footprint| footprint.bytes);
+        bytes
+    };
+    let before = measure(&mut shard);
+    shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), Uuid([1; 16]))]));
+    assert_eq!(measure(&mut shard), before);
+    (0..200).for_each(|mono_ms| shard.tick(&crate::tests::TestCluster::default(), Now { mono_ms, ..NOW }));
+    assert!(measure(&mut shard) < before / 100);
+}
