@@ -16,15 +16,13 @@ use crate::world::World;
 pub(super) const RECORDS_WAIT_MS: i64 = 10_000;
 /// A read for dead letters waits this long for the store.
 pub(super) const HUNG_MS: i64 = 60_000;
-/// A job that fails after this time counts as one that the store has not answered.
-const SLOW_FAILURE_MS: i64 = 2_000;
 
 pub(super) struct Read {
     pub request: RemoteRead,
     pub began_ms: i64,
     pub deadline_ms: i64,
-    /// The duration of its jobs that have failed slowly.
-    failed_ms: i64,
+    /// The duration of its job, if that has failed.
+    pub failed_ms: i64,
     is_answered: bool,
 }
 
@@ -82,17 +80,13 @@ impl Read {
     /// Call this when a job begins to serve the read.
     pub fn on_started(&mut self, now_ms: i64) {
         if self.is_for_dead_letters() {
-            self.deadline_ms = now_ms + HUNG_MS - self.failed_ms;
+            self.deadline_ms = now_ms + HUNG_MS;
         }
     }
 
-    /// Returns whether the read gets another job after one that has failed. Only this read knows how long the store has had it.
-    pub fn retries_after(&mut self, job_began_ms: i64, now_ms: i64) -> bool {
-        let retries = self.is_for_dead_letters() && now_ms - job_began_ms >= SLOW_FAILURE_MS;
-        if retries {
-            (self.failed_ms, self.deadline_ms) = (HUNG_MS - (self.deadline_ms - now_ms), now_ms + RECORDS_WAIT_MS);
-        }
-        retries
+    pub fn fail(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        let answer = self.is_for_dead_letters().then_some(ReadAnswer::RemoteFailure(self.failed_ms));
+        self.answer(answer.ok_or(ErrorCode::KafkaStorageError), replicas, world);
     }
 
     /// Ends a read that the store has not answered in time. A dead letter then gives up on its original.

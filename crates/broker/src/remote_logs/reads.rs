@@ -69,10 +69,7 @@ impl Reads {
 
     /// [`Reads::poll`] has to follow.
     pub fn add(&mut self, request: RemoteRead, now_ms: i64) {
-        self.enqueue(Read::new(request, now_ms));
-    }
-
-    fn enqueue(&mut self, read: Read) {
+        let read = Read::new(request, now_ms);
         self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
         self.arrived.push(read);
     }
@@ -210,10 +207,7 @@ impl Reads {
     }
 
     fn run(&mut self, key: PartitionKey, mut read: Option<Read>, job: Job, began_ms: i64, outcomes: &mut Vec<Outcome>) {
-        if let Some(read) = &mut read {
-            read.on_started(began_ms);
-            self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
-        }
+        read.iter_mut().for_each(|read| read.on_started(began_ms));
         self.next_job += 1;
         let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
@@ -262,9 +256,7 @@ impl Reads {
         self.throttled_until_ms = None;
         let records = match result {
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => {
-                if let Some(read) = read.take_if(|read| read.retries_after(began_ms, world.now.mono_ms)) {
-                    self.enqueue(read);
-                }
+                read.iter_mut().for_each(|read| read.failed_ms = world.now.mono_ms - began_ms);
                 return self.on_failure(key, read, &failure, partitions, world);
             }
             JobResult::Offset(Ok(found)) => {
@@ -307,7 +299,7 @@ impl Reads {
         unloaded.into_iter().for_each(|mut read| read.time_out(replicas, world));
         self.waiting.expire(self.do_readers_hang(world), replicas, world);
         for mut read in self.failed.extract_if(.., is_due) {
-            read.answer(Err(ErrorCode::KafkaStorageError), replicas, world);
+            read.fail(replicas, world);
         }
         let running = self.running.values().filter_map(|job| job.read.as_ref());
         let all = self.waiting.iter().chain(&self.unloaded).chain(running).chain(&self.failed);

@@ -89,10 +89,10 @@ pub(super) struct DeadLetterQueue {
     step: Step,
     outage: Option<Outage>,
     refusal: Option<Refusal>,
-    /// The sum of the backoffs since the reads of originals began to fail. Waits for memory, a reader or a quota do not count.
+    /// The sum of the backoffs and the failed remote reads since originals were last read. Waits for memory, a reader or a quota do not count.
     unreadable_ms: Option<i64>,
-    /// The number of offsets whose originals the latest read has given up on.
-    skipped: i64,
+    /// The offsets whose originals the latest read has given up on. Their dead letters can take several batches.
+    skipped: Option<OffsetRange>,
     /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
     large_batch_bytes: usize,
 }
@@ -112,7 +112,7 @@ impl DeadLetterQueue {
 
     pub fn push(&mut self, &FailedRecords { offsets, delivery_count, cause, .. }: &FailedRecords) {
         if self.is_empty() {
-            (self.unreadable_ms, self.skipped) = (None, 0);
+            (self.unreadable_ms, self.skipped) = (None, None);
         }
         self.letters.insert(offsets.start, DeadLetters { offsets, delivery_count, cause });
     }
@@ -218,6 +218,9 @@ impl SharePartitions {
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
         let (client, queue, log) = (cached.client, &mut cached.dead_letters, partition.log());
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
+        if let Some(skipped) = queue.skipped.filter(|skipped| (skipped.start..skipped.end).contains(&offset)) {
+            return self.encode_dead_letters(key, Originals::Unavailable { end: skipped.end }, world);
+        }
         let remote_end = Some(log.remote_head()).filter(|head| head.contains(&offset)).map(|head| head.end);
         if remote_end.is_some() && admitted == Tier::Local {
             queue.step = Step::Waiting(Tier::Remote);
@@ -250,15 +253,19 @@ impl SharePartitions {
             // An earlier dead letter has arrived meanwhile.
             return;
         }
+        let skipped = queue.skipped.take();
         let skip_end = match remote_end {
             // The store hangs.
-            Some(end) if matches!(result, Err(ErrorCode::RequestTimedOut)) => end,
-            Some(end) => (offset + (queue.skipped * REMOTE_SKIP_FACTOR).max(1)).min(end),
+            Some(end) if matches!(result, Err(ErrorCode::RequestTimedOut)) => {
+                queue.span().map_or(end, |span| span.end.min(end))
+            }
+            Some(end) => (offset + skipped.map_or(1, |skipped| skipped.len() * REMOTE_SKIP_FACTOR)).min(end),
             // The next record may be intact.
             None => offset + 1,
         };
         // The log may have changed under the read, a repair may restore the records, or another leader has to copy them.
         let may_pass = matches!(result, Ok(_) | Err(ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower));
+        let failed_ms = if let Ok(ReadAnswer::RemoteFailure(ms)) = result { ms } else { 0 };
         let log = match result {
             Ok(ReadAnswer::Records(LoadedRecords { plan, .. }))
                 if plan.loaded.is_none() && plan.len as usize > queue.large_batch_bytes =>
@@ -270,8 +277,7 @@ impl SharePartitions {
             Ok(ReadAnswer::Records(records)) => records.plan.loaded,
             _ => None,
         };
-        let failing_ms = queue.unreadable_ms.take().unwrap_or(0);
-        let has_warned = std::mem::take(&mut queue.skipped) > 0;
+        let failing_ms = queue.unreadable_ms.take().unwrap_or(0) + failed_ms;
         let originals = match log.filter(|log| !log.is_empty()) {
             Some(log) => Originals::Batches(log),
             None => {
@@ -280,8 +286,8 @@ impl SharePartitions {
                     return;
                 }
                 queue.unreadable_ms = may_pass.then_some(failing_ms);
-                queue.skipped = skip_end - offset;
-                if !has_warned {
+                queue.skipped = Some(OffsetRange::new(offset, skip_end));
+                if skipped.is_none() {
                     let ((group, topic), partition) = (self.names(key), key.0.partition);
                     tracing::warn!(
                         group,

@@ -288,7 +288,7 @@ impl Shard for GroupShard {
     }
 
     fn next_deadline(&self) -> i64 {
-        let due_ms = self.cx.next_timer_ms().min(self.retention_due_ms).min(self.sweep.next_deadline());
+        let due_ms = if self.sweep.is_running() { 0 } else { self.cx.next_timer_ms().min(self.retention_due_ms) };
         due_ms.max(self.paused_until_ms).min(self.offsets.next_deadline())
     }
 
@@ -316,7 +316,7 @@ impl Shard for GroupShard {
         if now.mono_ms >= self.retention_due_ms {
             spent += self.expire_offsets(now);
         }
-        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, Some(now.mono_ms), &mut self.cx);
+        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx);
         if spent >= TICK_BYTES || self.sweep.is_running() {
             self.paused_until_ms = now.mono_ms + 1 + (spent / PAUSE_BYTES_PER_MS) as i64;
         }

@@ -99,7 +99,7 @@ impl GroupShard {
             self.offsets.delete_topics(&id, &topics, &mut self.cx);
         }
         self.sweep.add(topics);
-        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, None, &mut self.cx);
+        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx);
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
