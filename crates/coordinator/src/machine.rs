@@ -107,6 +107,15 @@ pub trait Shard {
     /// Returns the time at which [`Shard::tick`] next has work to do.
     fn next_deadline(&self) -> i64;
     fn tick(&mut self, world: &Self::World<'_>, now: Now);
+    /// Returns the time at which [`Shard::run_upkeep`] next has work to do.
+    fn upkeep_deadline(&self) -> i64 {
+        i64::MAX
+    }
+    /// Takes one step of the work that no client waits for, and returns its size in bytes. All shards have such work at the same time, so
+    /// they take turns.
+    fn run_upkeep(&mut self, _now: Now) -> usize {
+        0
+    }
     /// Asserts the machine's invariants.
     fn check(&self);
 }

@@ -25,6 +25,7 @@ mod share;
 mod streams_settings;
 mod too_early;
 mod transactions;
+mod upkeep;
 mod verification;
 
 use coordinator::OFFSETS_TOPIC;

@@ -15,6 +15,7 @@ use storage::{AppendOrigin, Guard, Verification};
 
 use super::load::{LoadStep, ShardLoad};
 use super::memory::Resize;
+use super::upkeep::UpkeepTurns;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{ReadResults, Replicas};
 
@@ -91,6 +92,7 @@ pub(crate) struct Runtime<S: Shard, W> {
     /// Shards that may have work, because they were called or their partition advanced.
     touched: BTreeSet<i32>,
     due: BTreeSet<(i64, i32)>,
+    upkeep: UpkeepTurns,
     completions: Vec<Completion<W, S::Response>>,
     /// The shards' events for `zwirn why`.
     events: Vec<ShardEvent>,
@@ -115,6 +117,7 @@ impl<S: Shard, W> Runtime<S, W> {
             reloading: BTreeSet::new(),
             touched: BTreeSet::new(),
             due: BTreeSet::new(),
+            upkeep: UpkeepTurns::default(),
             completions: Vec::new(),
             events: Vec::new(),
             resizes: Vec::new(),
@@ -126,7 +129,7 @@ impl<S: Shard, W> Runtime<S, W> {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.due.first().map_or(i64::MAX, |(due_ms, _)| *due_ms)
+        self.due.first().map_or(i64::MAX, |(due_ms, _)| *due_ms).min(self.upkeep.next_deadline())
     }
 
     /// Called when the role of any partition may have changed.
@@ -275,6 +278,14 @@ impl<S: Shard, W> Runtime<S, W> {
                 busy |= self.drive_shard(partition, replicas, world, now);
             }
         }
+        while let Some(partition) = self.upkeep.take_next(now.mono_ms) {
+            let is_due =
+                |slot: &&mut ShardSlot<S>| slot.loading.is_none() && slot.shard.upkeep_deadline() <= now.mono_ms;
+            if let Some(slot) = self.shards.get_mut(&partition).filter(is_due) {
+                self.upkeep.count(slot.shard.run_upkeep(now), now.mono_ms);
+                busy |= self.drive_shard(partition, replicas, world, now);
+            }
+        }
         busy || !self.completions.is_empty()
     }
 
@@ -391,7 +402,13 @@ impl<S: Shard, W> Runtime<S, W> {
         if cfg!(debug_assertions) {
             slot.shard.check();
         }
-        let due_ms = slot.shard.next_deadline();
+        let due_ms = match slot.shard.upkeep_deadline() {
+            upkeep_ms if upkeep_ms <= now.mono_ms => {
+                self.upkeep.add(partition);
+                slot.shard.next_deadline()
+            }
+            upkeep_ms => upkeep_ms.min(slot.shard.next_deadline()),
+        };
         if due_ms != slot.due_ms {
             self.due.remove(&(slot.due_ms, partition));
             slot.due_ms = due_ms;

@@ -23,6 +23,13 @@ pub(crate) struct DeletedTopics {
     pub ids: BTreeSet<Uuid>,
 }
 
+impl DeletedTopics {
+    /// An offset without a topic id matches too.
+    pub fn has_id(&self, offset: &CommittedOffset) -> bool {
+        offset.topic_id.is_zero() || self.ids.contains(&offset.topic_id)
+    }
+}
+
 impl OffsetStore {
     /// Handles OffsetDelete. The offsets of topics that the group consumes are kept.
     pub fn delete(
@@ -132,8 +139,7 @@ impl OffsetStore {
         for (topic, partition, offset) in
             self.present_and_future(group, cx).filter(|(topic, ..)| topics.names.contains(*topic))
         {
-            let is_deleted = offset.topic_id.is_zero() || topics.ids.contains(&offset.topic_id);
-            if is_deleted { &mut deleted } else { &mut renewed }.insert((topic.to_owned(), partition));
+            if topics.has_id(offset) { &mut deleted } else { &mut renewed }.insert((topic.to_owned(), partition));
         }
         deleted.retain(|partition| !renewed.contains(partition));
         if !deleted.is_empty() {

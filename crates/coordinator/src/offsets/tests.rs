@@ -268,7 +268,7 @@ fn ended_transactions_leave_room_in_a_partition_behind_the_backlog_of_another_pr
 }
 
 #[test]
-fn a_deleted_topic_frees_the_memory_of_a_large_group_after_a_wait() {
+fn a_deleted_topic_frees_the_memory_of_pending_offsets_and_hides_committed_ones_at_once() {
     let (mut shard, mut bytes) = (shard(), 0);
     without_transaction(&mut shard, 1);
     many_in_transaction(&mut shard, 1, 0..1_000, 1);
@@ -279,7 +279,8 @@ fn a_deleted_topic_frees_the_memory_of_a_large_group_after_a_wait() {
     };
     let before = measure(&mut shard);
     shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), Uuid([1; 16]))]));
-    assert_eq!(measure(&mut shard), before);
-    (0..200).for_each(|mono_ms| shard.tick(&crate::tests::TestCluster::default(), Now { mono_ms, ..NOW }));
+    assert_eq!((measure(&mut shard), offset(&shard), shard.offsets_of("g").count()), (before, None, 0));
+    shard.run_upkeep(NOW);
+    assert_eq!(shard.upkeep_deadline(), i64::MAX, "the next step waits for the tombstones");
     assert!(measure(&mut shard) < before / 100);
 }

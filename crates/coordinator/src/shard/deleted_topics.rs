@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{GROUP_BYTES, TICK_BYTES};
+use super::{TICK_BYTES, upkeep_bytes};
 use crate::context::Context;
 use crate::footprint::Measurements;
 use crate::group::Group;
-use crate::offsets::{DeletedTopics, OffsetStore};
-
-/// All shards of a broker begin at the same time, so their steps are smaller than other ticks.
-const STEP_BYTES: usize = TICK_BYTES / 4;
+use crate::offsets::{CommittedOffset, DeletedTopics, OffsetStore};
 
 /// Passes over all groups of a shard.
 #[derive(Default)]
@@ -25,33 +22,43 @@ impl TopicSweep {
         !self.topics.ids.is_empty()
     }
 
+    /// Whether the offset is only left because no pass has reached it.
+    pub fn removes(&self, topic: &str, offset: &CommittedOffset) -> bool {
+        [&self.topics, &self.waiting].iter().any(|topics| topics.names.contains(topic) && topics.has_id(offset))
+    }
+
     pub fn add(&mut self, topics: DeletedTopics) {
         let pass = if self.is_running() { &mut self.waiting } else { &mut self.topics };
         pass.names.extend(topics.names);
         pass.ids.extend(topics.ids);
     }
 
+    /// Returns its work in bytes.
     pub fn step(
         &mut self,
         groups: &mut BTreeMap<String, Group>,
         offsets: &OffsetStore,
         sizes: &Measurements,
         cx: &mut Context,
-    ) {
-        if !self.is_running() {
-            return;
-        }
+    ) -> usize {
         let mut spent = 0;
         for (id, group) in groups.range_mut(std::mem::take(&mut self.next_group)..) {
-            if spent >= STEP_BYTES {
-                return self.next_group.clone_from(id);
+            if spent >= TICK_BYTES {
+                self.next_group.clone_from(id);
+                return spent;
             }
-            spent += sizes.bytes_of(id).max(GROUP_BYTES);
+            let before = cx.next_ticket();
             offsets.delete_topics(id, &self.topics, cx);
             if let Group::Share(group) = group {
                 group.on_topics_deleted(&self.topics.ids, cx);
             }
+            spent += upkeep_bytes(sizes.bytes_of(id), cx.next_ticket() != before);
         }
-        self.topics = std::mem::take(&mut self.waiting);
+        let finished = std::mem::replace(&mut self.topics, std::mem::take(&mut self.waiting));
+        // The next pass must not take an offset of this one's topics for that of a new topic with the same name.
+        if !self.topics.names.is_disjoint(&finished.names) {
+            self.topics.ids.extend(finished.ids);
+        }
+        spent
     }
 }

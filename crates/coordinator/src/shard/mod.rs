@@ -33,10 +33,15 @@ use crate::records::{Record, ReplayError};
 
 /// An empty group, with its entries in the shard's maps and in the broker's accounts.
 const GROUP_BYTES: usize = 2 * size_of::<Group>() + 400;
-/// A timer or an expiry takes time in proportion to its group. After groups of this size in one tick, the others wait for a
+/// A timer takes time in proportion to its group. After groups of this size in one tick, the others wait for a
 /// millisecond, and another one for each [`PAUSE_BYTES_PER_MS`].
 const TICK_BYTES: usize = 256 << 10;
 const PAUSE_BYTES_PER_MS: usize = 4 << 20;
+
+/// The work of an expiry or a sweep in a group of this size. Looking costs much less than deleting.
+fn upkeep_bytes(group_bytes: usize, has_deleted: bool) -> usize {
+    (group_bytes / if has_deleted { 1 } else { 8 }).max(GROUP_BYTES)
+}
 
 /// Invariant: the context's timers are exactly the groups' `wake_ms`. The groups, the offset store
 /// and the context state their own invariants.
@@ -48,6 +53,8 @@ pub struct GroupShard {
     /// The group with which an interrupted expiry of offsets continues.
     expiry_from: String,
     sweep: TopicSweep,
+    /// The next step of upkeep waits for this write, so that a slow follower cannot make many of them commit at once.
+    upkeep_write: Option<Ticket>,
     paused_until_ms: i64,
     /// The groups with a replayed change above the high watermark. Offset commits do not count.
     changed_groups: BTreeSet<String>,
@@ -63,6 +70,7 @@ impl GroupShard {
             retention_due_ms: now.mono_ms + config.retention_check_ms,
             expiry_from: String::new(),
             sweep: TopicSweep::default(),
+            upkeep_write: None,
             paused_until_ms: i64::MIN,
             changed_groups: BTreeSet::new(),
             measurements: Measurements::default(),
@@ -288,11 +296,10 @@ impl Shard for GroupShard {
     }
 
     fn next_deadline(&self) -> i64 {
-        let due_ms = if self.sweep.is_running() { 0 } else { self.cx.next_timer_ms().min(self.retention_due_ms) };
-        due_ms.max(self.paused_until_ms).min(self.offsets.next_deadline())
+        self.cx.next_timer_ms().max(self.paused_until_ms).min(self.offsets.next_deadline())
     }
 
-    /// Times out offset commits, sessions and rebalances, and expires old offsets.
+    /// Times out offset commits, sessions and rebalances.
     fn tick(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
         self.offsets.time_out_commits(&mut self.cx, now);
         self.offsets.continue_endings(now);
@@ -313,13 +320,29 @@ impl Shard for GroupShard {
                 self.cx.changed.note(&id, if has_lost_members { ChangedGroups::LARGE } else { 1 });
             }
         }
-        if now.mono_ms >= self.retention_due_ms {
-            spent += self.expire_offsets(now);
-        }
-        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx);
-        if spent >= TICK_BYTES || self.sweep.is_running() {
+        if spent >= TICK_BYTES {
             self.paused_until_ms = now.mono_ms + 1 + (spent / PAUSE_BYTES_PER_MS) as i64;
         }
+    }
+
+    fn upkeep_deadline(&self) -> i64 {
+        match self.upkeep_write.is_some_and(|ticket| !self.cx.has_ended(ticket)) {
+            true => i64::MAX,
+            false if self.sweep.is_running() => 0,
+            false => self.retention_due_ms,
+        }
+    }
+
+    /// Removes the offsets of deleted topics, or else expires old ones.
+    fn run_upkeep(&mut self, now: Now) -> usize {
+        self.cx.sender = Sender::NOBODY;
+        let first = self.cx.next_ticket();
+        let spent = match self.sweep.is_running() {
+            true => self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx),
+            false => self.expire_offsets(now),
+        };
+        self.upkeep_write = (self.cx.next_ticket() != first).then_some(first);
+        spent
     }
 
     fn check(&self) {

@@ -7,7 +7,7 @@ use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest, TxnOffsetComm
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use super::{GROUP_BYTES, GroupShard, TICK_BYTES, write_deletion};
+use super::{GroupShard, TICK_BYTES, upkeep_bytes, write_deletion};
 use crate::context::OnCommit;
 use crate::machine::{Token, VerificationGuard};
 use crate::offsets::{self, CommittedOffset, DeletedTopics, OffsetTopic};
@@ -46,12 +46,12 @@ impl GroupShard {
     }
 
     pub fn offset(&self, group: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
-        self.offsets.get(group, topic, partition)
+        self.offsets.get(group, topic, partition).filter(|offset| !self.sweep.removes(topic, offset))
     }
 
     /// Returns all offsets of a group, ordered by topic and partition.
     pub fn offsets_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
-        self.offsets.all_of(group)
+        self.offsets.all_of(group).filter(|(topic, _, offset)| !self.sweep.removes(topic, offset))
     }
 
     /// The number of committed offsets of all groups.
@@ -99,11 +99,10 @@ impl GroupShard {
             self.offsets.delete_topics(&id, &topics, &mut self.cx);
         }
         self.sweep.add(topics);
-        self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx);
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
-    /// Returns the size of the groups that it has looked at. The next call continues if they reach [`TICK_BYTES`].
+    /// Returns its work in bytes. The next call continues if that reaches [`TICK_BYTES`].
     pub(super) fn expire_offsets(&mut self, now: Now) -> usize {
         let (from, mut spent) = (std::mem::take(&mut self.expiry_from), 0);
         for (id, group) in self.groups.range(from..) {
@@ -111,12 +110,14 @@ impl GroupShard {
                 self.expiry_from.clone_from(id);
                 return spent;
             }
-            spent += self.measurements.bytes_of(id).max(GROUP_BYTES);
+            let bytes = self.measurements.bytes_of(id);
+            spent += upkeep_bytes(bytes, false);
             // An uncommitted write may renew a group's offsets, so that group waits for the next check.
             if offsets::uncommitted_of(id, &self.cx).next().is_some() {
                 continue;
             }
             let Some(expired) = self.offsets.expired(id, &**group, &self.cx.config, now) else { continue };
+            spent += if expired.is_empty() { 0 } else { upkeep_bytes(bytes, true) };
             let all = self.offsets.of_group(id).count();
             if expired.len() == all && group.is_empty() && !self.offsets.has_pending(id) {
                 tracing::info!(

@@ -28,15 +28,14 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
     h.settle();
     h.write_offset(300, first);
     h.shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), first)]));
-    h.settle();
-    assert!((100..300).contains(&h.shard.offset_count()));
+    h.advance(0);
+    assert!((1..300).contains(&h.shard.offset_count()));
     h.write_offset(0, second);
     h.shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), second)]));
     // This write is not committed when the pass reaches its group.
     h.write_offset(299, third);
     for _ in 0..50 {
-        h.now.mono_ms += 2;
-        crate::Shard::tick(&mut h.shard, &h.cluster, h.now);
+        crate::Shard::run_upkeep(&mut h.shard, h.now);
     }
     h.settle();
     assert_eq!(h.shard.offset_count(), 1);

@@ -77,6 +77,9 @@ impl Harness {
         self.now.mono_ms += ms;
         self.now.wall_ms += ms;
         self.shard.tick(&self.cluster, self.now);
+        if self.shard.upkeep_deadline() <= self.now.mono_ms {
+            self.shard.run_upkeep(self.now);
+        }
         self.settle();
     }
 
