@@ -21,8 +21,8 @@ pub(super) struct Read {
     pub request: RemoteRead,
     pub began_ms: i64,
     pub deadline_ms: i64,
-    /// The duration of its job, if that has failed.
-    pub failed_ms: i64,
+    /// The end of its wait for a job.
+    started_ms: i64,
     is_answered: bool,
 }
 
@@ -34,7 +34,7 @@ impl Read {
             request,
             began_ms: now_ms,
             deadline_ms: now_ms.saturating_add(wait_ms),
-            failed_ms: 0,
+            started_ms: now_ms,
             is_answered: false,
         }
     }
@@ -79,13 +79,15 @@ impl Read {
 
     /// Call this when a job begins to serve the read.
     pub fn on_started(&mut self, now_ms: i64) {
+        self.started_ms = now_ms;
         if self.is_for_dead_letters() {
             self.deadline_ms = now_ms + HUNG_MS;
         }
     }
 
     pub fn fail(&mut self, replicas: &mut Replicas, world: &World<'_>) {
-        let answer = self.is_for_dead_letters().then_some(ReadAnswer::RemoteFailure(self.failed_ms));
+        let answer =
+            self.is_for_dead_letters().then_some(ReadAnswer::RemoteFailure(world.now.mono_ms - self.started_ms));
         self.answer(answer.ok_or(ErrorCode::KafkaStorageError), replicas, world);
     }
 

@@ -200,14 +200,14 @@ impl Reads {
                 None => return read.answer(Ok(ReadAnswer::Offset(local)), replicas, world),
             },
         };
+        read.on_started(world.now.mono_ms);
         match job {
             Ok(job) => self.run(key, Some(read), job, world.now.mono_ms, outcomes),
             Err(failure) => self.on_failure(key, Some(read), &failure, partitions, world),
         }
     }
 
-    fn run(&mut self, key: PartitionKey, mut read: Option<Read>, job: Job, began_ms: i64, outcomes: &mut Vec<Outcome>) {
-        read.iter_mut().for_each(|read| read.on_started(began_ms));
+    fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, began_ms: i64, outcomes: &mut Vec<Outcome>) {
         self.next_job += 1;
         let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
@@ -249,14 +249,13 @@ impl Reads {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let Some(RunningJob { began_ms, query, mut read, .. }) = self.running.remove(&job) else { return };
+        let Some(RunningJob { query, read, .. }) = self.running.remove(&job) else { return };
         // The store has delivered these bytes, even if their fetch is over.
         let bytes = if let JobResult::Records(Ok(records)) = &result { records.bytes.len() } else { 0 };
         query.iter().for_each(|query| self.quota.end(query.bytes_max, bytes, world.now.mono_ms));
         self.throttled_until_ms = None;
         let records = match result {
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => {
-                read.iter_mut().for_each(|read| read.failed_ms = world.now.mono_ms - began_ms);
                 return self.on_failure(key, read, &failure, partitions, world);
             }
             JobResult::Offset(Ok(found)) => {

@@ -114,6 +114,10 @@ impl DeadLetterQueue {
         if self.is_empty() {
             (self.unreadable_ms, self.skipped) = (None, None);
         }
+        // The store may have recovered since the broker gave up, so a new dead letter gets its own read.
+        if let Some(skipped) = self.skipped.filter(|skipped| !skipped.intersection(offsets).is_empty()) {
+            self.skipped = (skipped.start < offsets.start).then(|| OffsetRange::new(skipped.start, offsets.start));
+        }
         self.letters.insert(offsets.start, DeadLetters { offsets, delivery_count, cause });
     }
 
@@ -407,6 +411,7 @@ impl SharePartitions {
                 queue.outage = Some(Outage { since_ms, latest_ms: now_ms, reason: reason.clone() });
                 if now_ms - since_ms < PATIENCE_MS {
                     queue.back_off(now_ms - since_ms, now_ms);
+                    queue.skipped = None;
                     return queue.put_back(letters);
                 }
                 reason
@@ -419,6 +424,32 @@ impl SharePartitions {
     fn archive(&mut self, key: CacheKey, letters: &[DeadLetters]) {
         if let Some(state) = self.partitions.get_mut(&key).and_then(|cached| cached.state_mut()) {
             state.archive(letters.iter().map(|one| (one.offsets, one.delivery_count)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coordinator::share_partition::FailureCause;
+
+    use super::*;
+
+    #[test]
+    fn a_new_dead_letter_is_never_among_those_that_were_given_up() {
+        let (mut queue, range) =
+            (DeadLetterQueue::default(), |start, end| OffsetRange::new(Offset(start), Offset(end)));
+        let reject = |offset| FailedRecords {
+            offsets: range(offset, offset + 1),
+            delivery_count: 1,
+            cause: FailureCause::Rejected,
+            member: None,
+            is_dead_letter: true,
+        };
+        [1, 99].into_iter().for_each(|offset| queue.push(&reject(offset)));
+        queue.skipped = Some(range(0, 100));
+        for (offset, expected) in [(100, Some(range(0, 100))), (50, Some(range(0, 50))), (0, None)] {
+            queue.push(&reject(offset));
+            assert_eq!(queue.skipped, expected);
         }
     }
 }
