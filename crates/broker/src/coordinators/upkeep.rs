@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 /// After this much work, all shards pause for a millisecond, and another one for each [`PAUSE_BYTES_PER_MS`].
 const TURN_BYTES: usize = 256 << 10;
 const PAUSE_BYTES_PER_MS: usize = 256 << 10;
+const STEP_BYTES_MIN: usize = 1 << 10;
 
 #[derive(Default)]
 pub(super) struct UpkeepTurns {
@@ -30,7 +31,7 @@ impl UpkeepTurns {
     }
 
     pub fn count(&mut self, bytes: usize, now_ms: i64) {
-        self.spent += bytes;
+        self.spent += bytes.max(STEP_BYTES_MIN);
         if self.spent >= TURN_BYTES {
             self.paused_until_ms = now_ms + 1 + (std::mem::take(&mut self.spent) / PAUSE_BYTES_PER_MS) as i64;
         }

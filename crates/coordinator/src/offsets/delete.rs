@@ -133,19 +133,22 @@ impl OffsetStore {
         Some(expired.map(|(topic, partition, _)| (topic.to_owned(), partition)).collect())
     }
 
-    /// A partition is left alone if the group already has an offset for a new topic with the same name.
-    pub fn delete_topics(&self, group: &str, topics: &DeletedTopics, cx: &mut Context) {
+    /// A partition is left alone if the group already has an offset for a new topic with the same name. Returns whether that has spared an old
+    /// offset, which is left over if the new one's transaction aborts.
+    pub fn delete_topics(&self, group: &str, topics: &DeletedTopics, cx: &mut Context) -> bool {
         let (mut deleted, mut renewed) = (BTreeSet::new(), BTreeSet::new());
         for (topic, partition, offset) in
             self.present_and_future(group, cx).filter(|(topic, ..)| topics.names.contains(*topic))
         {
             if topics.has_id(offset) { &mut deleted } else { &mut renewed }.insert((topic.to_owned(), partition));
         }
+        let has_spared = !deleted.is_disjoint(&renewed);
         deleted.retain(|partition| !renewed.contains(partition));
         if !deleted.is_empty() {
             cx.report(ShardEvent::OffsetsDropped { group: group.to_owned(), topics: topic_names(&deleted) });
             write_tombstones(group.to_owned(), deleted.into_iter().collect(), cx);
         }
+        has_spared
     }
 }
 

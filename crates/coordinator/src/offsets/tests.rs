@@ -281,6 +281,52 @@ fn a_deleted_topic_frees_the_memory_of_pending_offsets_and_hides_committed_ones_
     shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), Uuid([1; 16]))]));
     assert_eq!((measure(&mut shard), offset(&shard), shard.offsets_of("g").count()), (before, None, 0));
     shard.run_upkeep(NOW);
-    assert_eq!(shard.upkeep_deadline(), i64::MAX, "the next step waits for the tombstones");
+    assert_eq!((shard.upkeep_deadline(), offset(&shard)), (i64::MAX, None), "the tombstones are not replicated");
     assert!(measure(&mut shard) < before / 100);
+}
+
+fn run_due_upkeep(shard: &mut GroupShard, now: Now) {
+    while shard.upkeep_deadline() <= now.mono_ms {
+        shard.run_upkeep(now);
+        settle(shard);
+    }
+}
+
+#[test]
+fn an_aborted_offset_of_a_recreated_topic_revives_no_old_one() {
+    let mut shard = GroupShard::new(
+        GroupConfig { retention_check_ms: i64::MAX, ..Default::default() },
+        1,
+        Now { mono_ms: 1, ..NOW },
+    );
+    without_transaction(&mut shard, 100);
+    settle(&mut shard);
+    shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), Uuid([1; 16]))]));
+    let topic =
+        TxnOffsetCommitRequestTopic { name: "t".into(), partitions: vec![Default::default()], ..Default::default() };
+    let request = TxnOffsetCommitRequest {
+        group_id: "g".into(),
+        producer_id: 1,
+        generation_id: -1,
+        topics: vec![topic],
+        ..Default::default()
+    };
+    shard.commit_in_transaction((&request, 5), &|_, _| Ok(Uuid([2; 16])), VerificationGuard(Some(7)), Token(0), NOW);
+    run_due_upkeep(&mut shard, NOW);
+    end(&mut shard, 1, false);
+    assert_eq!((offset(&shard), shard.offset_count()), (None, 1));
+    run_due_upkeep(&mut shard, Now { mono_ms: 1_000, ..NOW });
+    assert_eq!((shard.offset_count(), shard.upkeep_deadline()), (0, i64::MAX));
+}
+
+#[test]
+fn offsets_expire_although_topics_keep_being_deleted() {
+    let (mut shard, late) = (shard(), Now { mono_ms: 1 << 40, wall_ms: NOW.wall_ms + (1 << 40) });
+    without_transaction(&mut shard, 1);
+    for number in 1..4 {
+        settle(&mut shard);
+        shard.on_topics_deleted(&BTreeMap::from([("other".to_owned(), Uuid([number; 16]))]));
+        shard.run_upkeep(late);
+    }
+    assert_eq!(shard.offset_count(), 0);
 }

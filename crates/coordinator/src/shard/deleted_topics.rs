@@ -8,21 +8,32 @@ use crate::footprint::Measurements;
 use crate::group::Group;
 use crate::offsets::{CommittedOffset, DeletedTopics, OffsetStore};
 
+/// A pass that has spared an offset is repeated after this time.
+const REPEAT_MS: i64 = 1_000;
+
 /// Passes over all groups of a shard.
 #[derive(Default)]
 pub(super) struct TopicSweep {
     topics: DeletedTopics,
     next_group: String,
+    /// The pass has visited all groups. It hides their offsets until its next step, which waits for its tombstones.
+    is_at_end: bool,
+    has_spared: bool,
+    resume_ms: i64,
     /// The topics that were deleted since the pass began. They get the next one.
     waiting: DeletedTopics,
 }
 
 impl TopicSweep {
-    pub fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.topics.ids.is_empty()
     }
 
-    /// Whether the offset is only left because no pass has reached it.
+    pub fn next_deadline(&self) -> i64 {
+        if self.is_running() { self.resume_ms } else { i64::MAX }
+    }
+
+    /// Whether the offset belongs to a deleted topic, and is only waiting for its removal.
     pub fn removes(&self, topic: &str, offset: &CommittedOffset) -> bool {
         [&self.topics, &self.waiting].iter().any(|topics| topics.names.contains(topic) && topics.has_id(offset))
     }
@@ -31,6 +42,7 @@ impl TopicSweep {
         let pass = if self.is_running() { &mut self.waiting } else { &mut self.topics };
         pass.names.extend(topics.names);
         pass.ids.extend(topics.ids);
+        self.resume_ms = 0;
     }
 
     /// Returns its work in bytes.
@@ -40,7 +52,12 @@ impl TopicSweep {
         offsets: &OffsetStore,
         sizes: &Measurements,
         cx: &mut Context,
+        now_ms: i64,
     ) -> usize {
+        if std::mem::take(&mut self.is_at_end) {
+            self.end_pass(now_ms);
+            return 0;
+        }
         let mut spent = 0;
         for (id, group) in groups.range_mut(std::mem::take(&mut self.next_group)..) {
             if spent >= TICK_BYTES {
@@ -48,17 +65,22 @@ impl TopicSweep {
                 return spent;
             }
             let before = cx.next_ticket();
-            offsets.delete_topics(id, &self.topics, cx);
+            self.has_spared |= offsets.delete_topics(id, &self.topics, cx);
             if let Group::Share(group) = group {
                 group.on_topics_deleted(&self.topics.ids, cx);
             }
             spent += upkeep_bytes(sizes.bytes_of(id), cx.next_ticket() != before);
         }
+        self.is_at_end = true;
+        spent
+    }
+
+    fn end_pass(&mut self, now_ms: i64) {
         let finished = std::mem::replace(&mut self.topics, std::mem::take(&mut self.waiting));
-        // The next pass must not take an offset of this one's topics for that of a new topic with the same name.
-        if !self.topics.names.is_disjoint(&finished.names) {
+        if std::mem::take(&mut self.has_spared) {
+            self.resume_ms = if self.is_running() { 0 } else { now_ms + REPEAT_MS };
+            self.topics.names.extend(finished.names);
             self.topics.ids.extend(finished.ids);
         }
-        spent
     }
 }

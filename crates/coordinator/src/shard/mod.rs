@@ -53,6 +53,8 @@ pub struct GroupShard {
     /// The group with which an interrupted expiry of offsets continues.
     expiry_from: String,
     sweep: TopicSweep,
+    /// Whether the latest step of upkeep was one of the sweep.
+    has_swept: bool,
     /// The next step of upkeep waits for this write, so that a slow follower cannot make many of them commit at once.
     upkeep_write: Option<Ticket>,
     paused_until_ms: i64,
@@ -67,9 +69,10 @@ impl GroupShard {
             groups: BTreeMap::new(),
             offsets: OffsetStore::default(),
             cx: Context::new(config, seed),
-            retention_due_ms: now.mono_ms + config.retention_check_ms,
+            retention_due_ms: now.mono_ms.saturating_add(config.retention_check_ms),
             expiry_from: String::new(),
             sweep: TopicSweep::default(),
+            has_swept: false,
             upkeep_write: None,
             paused_until_ms: i64::MIN,
             changed_groups: BTreeSet::new(),
@@ -328,20 +331,21 @@ impl Shard for GroupShard {
     fn upkeep_deadline(&self) -> i64 {
         match self.upkeep_write.is_some_and(|ticket| !self.cx.has_ended(ticket)) {
             true => i64::MAX,
-            false if self.sweep.is_running() => 0,
-            false => self.retention_due_ms,
+            false => self.sweep.next_deadline().min(self.retention_due_ms),
         }
     }
 
-    /// Removes the offsets of deleted topics, or else expires old ones.
+    /// Removes the offsets of deleted topics, or expires old ones. The two alternate while both are due.
     fn run_upkeep(&mut self, now: Now) -> usize {
         self.cx.sender = Sender::NOBODY;
         let first = self.cx.next_ticket();
-        let spent = match self.sweep.is_running() {
-            true => self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx),
+        let expires = self.has_swept && self.retention_due_ms <= now.mono_ms;
+        self.has_swept = !expires && self.sweep.next_deadline() <= now.mono_ms;
+        let spent = match self.has_swept {
+            true => self.sweep.step(&mut self.groups, &self.offsets, &self.measurements, &mut self.cx, now.mono_ms),
             false => self.expire_offsets(now),
         };
-        self.upkeep_write = (self.cx.next_ticket() != first).then_some(first);
+        self.await_upkeep_writes(first);
         spent
     }
 

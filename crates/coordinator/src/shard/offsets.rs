@@ -9,7 +9,7 @@ use protocol::wire::Uuid;
 
 use super::{GroupShard, TICK_BYTES, upkeep_bytes, write_deletion};
 use crate::context::OnCommit;
-use crate::machine::{Token, VerificationGuard};
+use crate::machine::{Ticket, Token, VerificationGuard};
 use crate::offsets::{self, CommittedOffset, DeletedTopics, OffsetTopic};
 
 impl GroupShard {
@@ -94,11 +94,19 @@ impl GroupShard {
     pub fn on_topics_deleted(&mut self, topics: &BTreeMap<String, Uuid>) {
         let topics = DeletedTopics { names: topics.keys().cloned().collect(), ids: topics.values().copied().collect() };
         // A group exists only once its first offsets are committed, and the pass may have ended by then.
+        let first = self.cx.next_ticket();
         let writers = self.cx.uncommitted_writes().map(OnCommit::group);
         for id in BTreeSet::from_iter(writers.filter(|id| !self.has_group(id)).map(str::to_owned)) {
             self.offsets.delete_topics(&id, &topics, &mut self.cx);
         }
+        self.await_upkeep_writes(first);
         self.sweep.add(topics);
+    }
+
+    /// The next step of upkeep waits for the writes from `first` on.
+    pub(super) fn await_upkeep_writes(&mut self, first: Ticket) {
+        let next = self.cx.next_ticket();
+        self.upkeep_write = (next != first).then(|| Ticket(next.0 - 1)).or(self.upkeep_write);
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
@@ -130,7 +138,7 @@ impl GroupShard {
                 offsets::write_tombstones(id.to_owned(), expired, &mut self.cx);
             }
         }
-        self.retention_due_ms = now.mono_ms + self.cx.config.retention_check_ms;
+        self.retention_due_ms = now.mono_ms.saturating_add(self.cx.config.retention_check_ms);
         spent
     }
 }

@@ -28,6 +28,7 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
     h.settle();
     h.write_offset(300, first);
     h.shard.on_topics_deleted(&BTreeMap::from([("t".to_owned(), first)]));
+    h.settle();
     h.advance(0);
     assert!((1..300).contains(&h.shard.offset_count()));
     h.write_offset(0, second);
@@ -35,6 +36,7 @@ fn a_deleted_topic_loses_its_offsets_in_steps_and_its_successor_keeps_its_own() 
     // This write is not committed when the pass reaches its group.
     h.write_offset(299, third);
     for _ in 0..50 {
+        h.now.mono_ms += 2;
         crate::Shard::run_upkeep(&mut h.shard, h.now);
     }
     h.settle();
