@@ -16,6 +16,9 @@ use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;
 
+/// A failed read for dead letters takes at least this long.
+const DEAD_LETTER_WAIT_MS: i64 = 500;
+
 struct RunningJob {
     key: PartitionKey,
     began_ms: i64,
@@ -234,7 +237,10 @@ impl Reads {
             }
         }
         if let Some(mut read) = read {
-            read.deadline_ms = read.deadline_ms.min(read.began_ms + world.config.remote_fetch_max_wait_ms);
+            // A dead letter has its own backoff, and counts this wait as a failure of the store.
+            let wait_ms =
+                if read.is_for_dead_letters() { DEAD_LETTER_WAIT_MS } else { world.config.remote_fetch_max_wait_ms };
+            read.deadline_ms = read.deadline_ms.min(read.began_ms + wait_ms);
             self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
             self.failed.push(read);
         }

@@ -469,3 +469,22 @@ fn the_dead_letters_of_many_partitions_pass_a_small_remote_fetch_quota() {
     }
     assert_eq!(cluster.dead_letter_sizes(), [Some(150); 12]);
 }
+
+#[test]
+fn a_short_remote_outage_costs_no_value_although_failed_fetches_wait_a_minute() {
+    let settings = format!("{}remote.fetch.max.wait.ms=60000", tiered::SETTINGS);
+    let (mut cluster, topic) = share_fetch::queue_with(3, &settings, 1, &tiered::TIERED);
+    cluster.produce(cluster.leader(topic), topic, "job");
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 1);
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
+    cluster.store.set_fault(remote::mem::FaultMode::Unavailable);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
+    cluster.run(3_000);
+    assert_eq!(cluster.dead_letter_sizes(), []);
+    cluster.store.set_fault(remote::mem::FaultMode::None);
+    cluster.run(5_000);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(3)]);
+}
