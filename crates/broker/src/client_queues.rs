@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::limits::ClientKey;
 
 /// The clients in the order of their turns. Invariant: no client's queue is empty.
-pub(crate) struct ClientQueues<T>(VecDeque<(ClientKey, VecDeque<T>)>);
+pub struct ClientQueues<T>(VecDeque<(ClientKey, VecDeque<T>)>);
 
 impl<T> Default for ClientQueues<T> {
     fn default() -> Self {

@@ -38,6 +38,7 @@ mod topics;
 mod validations;
 mod world;
 
+pub use client_queues::ClientQueues;
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
 pub use gateway::{
     ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, LoginQueue, TopicTraffic, Traffic,

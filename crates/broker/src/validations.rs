@@ -34,15 +34,15 @@ impl Validations {
         })
     }
 
-    /// Returns the request for the worker's next step, unless a step is running. The request with the most rewritten bytes
-    /// continues alone while those of the others exceed `rewritten_bytes_max`.
-    pub fn begin_step(&mut self, rewritten_bytes_max: usize) -> Option<Validation> {
+    /// Returns the request for the worker's next step, unless a step is running. The request with the most memory
+    /// continues alone while the others hold more than `bytes_max`.
+    pub fn begin_step(&mut self, bytes_max: usize) -> Option<Validation> {
         let next = self.waiting.first().filter(|_| !self.is_running)?;
-        let rewritten = || self.waiting.iter().map(|(client, queue)| (queue[0].1.rewritten_bytes, client));
-        let (most, largest) = rewritten().max()?;
-        let others = rewritten().map(|(bytes, _)| bytes).sum::<usize>() - most;
+        let held = || self.waiting.iter().map(|(client, queue)| (queue[0].1.memory(), client));
+        let (most, largest) = held().max()?;
+        let others = held().map(|(bytes, _)| bytes).sum::<usize>() - most;
         self.is_running = true;
-        self.waiting.update(if others > rewritten_bytes_max { largest } else { next }, VecDeque::pop_front)
+        self.waiting.update(if others > bytes_max { largest } else { next }, VecDeque::pop_front)
     }
 
     /// Returns the request if it is done. Its client goes behind those that have arrived during the step.

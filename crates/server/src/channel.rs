@@ -15,6 +15,7 @@ use protocol::time::Now;
 use storage::Payload;
 use tls::Session;
 
+use crate::channels::{Lane, ReadyQueue};
 use crate::client_sockets::Registration;
 use crate::clock;
 use crate::frame::{Budget, Delivery, FrameError, FrameReader, GROWTH_BYTES_MIN, Limit, Room, frames};
@@ -152,6 +153,11 @@ impl Channel {
         }
     }
 
+    /// The client whose long reads count against this connection. A node's connection has none.
+    pub fn lane_client(&self) -> Option<ClientKey> {
+        (!self.is_from_node).then_some(self.client)
+    }
+
     /// Whether the node wants no more requests from the peer now, or the peer is not reading its responses.
     pub fn is_held_back(&self, node: &Node) -> bool {
         match self.purpose {
@@ -219,14 +225,16 @@ impl Channel {
                 _ => len < wanted,
             };
             let bytes = if is_shared { &at.scratch[..len] } else { self.reader.own() };
-            let inspections = match at.records.as_deref_mut().filter(|_| self.is_authenticated) {
+            let (inspections, took) = match at.records.as_deref_mut().filter(|_| self.is_authenticated) {
                 Some(records) => {
+                    let before = Instant::now();
                     records.set_allowance(if self.may_decompress { INSPECTED_BYTES_MAX } else { 0 });
-                    frames(bytes).map(|frame| Inspection::of(frame, records)).collect()
+                    (frames(bytes).map(|frame| Inspection::of(frame, records)).collect(), before.elapsed())
                 }
-                None => Vec::new(),
+                None => Default::default(),
             };
-            return Ok(Received { len, is_shared, is_last: is_empty && !self.hung_up, inspections });
+            let is_last = is_empty && !self.hung_up;
+            return Ok(Received { len, is_shared, is_last, inspections, took, lane: Lane::Ordinary });
         }
     }
 
@@ -248,7 +256,10 @@ impl Channel {
                 client: self.client,
             } = at.node.rights_of(id);
         }
-        let is_held_back = self.is_held_back(at.node);
+        // An earlier read of this pass may have sent the client to the slow lane.
+        let is_out_of_turn =
+            received.lane == Lane::Ordinary && self.lane_client().is_some_and(|it| at.ready.is_slow(it));
+        let is_held_back = is_out_of_turn || self.is_held_back(at.node);
         let mut inspections = received.inspections.into_iter();
         let mut take = |frame: Payload<'_>| match is_held_back {
             true => Delivery::Retry,
@@ -290,6 +301,9 @@ pub struct Received {
     is_last: bool,
     /// One inspection per whole frame, or none if the read did not inspect records.
     inspections: Vec<Inspection>,
+    /// The time for the inspections.
+    pub took: Duration,
+    pub lane: Lane,
 }
 
 /// The thread's resources that a read uses.
@@ -308,6 +322,7 @@ pub struct HandOn<'a> {
     pub node: &'a mut NodeLock,
     pub budget: &'a mut Budget,
     pub metrics: &'a mut Metrics,
+    pub ready: &'a ReadyQueue,
     /// The number of frames passed to the node so far.
     pub frames: usize,
     /// The time that the node has taken for the requests among them.

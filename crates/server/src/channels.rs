@@ -1,6 +1,7 @@
 //! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
 mod memory;
+mod ready;
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,6 +15,8 @@ use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use self::ready::LONG_READ;
+pub use self::ready::{Lane, ReadyQueue};
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation};
 use crate::clock;
 use crate::frame::Budget;
@@ -53,8 +56,7 @@ pub struct Channels {
     reported_unsent_bytes: usize,
     /// Connections that the node or their own unsent output holds back.
     paused: FxHashSet<Token>,
-    /// Connections that may have bytes to read.
-    ready: VecDeque<Token>,
+    ready: ReadyQueue,
     /// Connections that have bytes to write.
     dirty: Vec<Token>,
     /// Connections that have loaded records to write. Their readers are behind anyway, so the other connections go first.
@@ -83,7 +85,7 @@ impl Channels {
             unsent_bytes: 0,
             reported_unsent_bytes: 0,
             paused: FxHashSet::default(),
-            ready: VecDeque::new(),
+            ready: ReadyQueue::default(),
             dirty: Vec::new(),
             catching_up: VecDeque::new(),
             work: 0,
@@ -183,11 +185,14 @@ impl Channels {
                     Ok((received, place)) => {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
-                        let mut at =
-                            HandOn { node, budget: &mut self.budget, metrics, frames: 0, took: Duration::ZERO };
+                        let (lane, inspected, work) = (received.lane, received.took, received.len as u64 + CALL_WORK);
+                        let (budget, ready) = (&mut self.budget, &self.ready);
+                        let mut at = HandOn { node, budget, metrics, ready, frames: 0, took: Duration::ZERO };
                         let end = channel.hand_on(received, (&mut self.scratches[0], place), &mut at);
                         frames += at.frames;
-                        took += at.took;
+                        let read_took = inspected + at.took;
+                        took += read_took;
+                        self.ready.count(channel.lane_client(), lane, read_took, work, clock::mono_ms);
                         if channel.reservation != Reservation::None && channel.reader.kept() == 0 {
                             channel.reservation = Reservation::None;
                             node.shared().release_frame(token);
@@ -243,7 +248,7 @@ impl Channels {
         (broken, polled, self.receive())
     }
 
-    /// Reads once from each ready connection while the buffer has space, without the node lock. A thread that has the
+    /// Reads once from each ready connection while the buffer has space and no read is long, without the node lock. A thread that has the
     /// node to itself does one read per pass, so the bytes are still in the CPU cache when the node gets them.
     pub fn receive(&mut self) -> Pass {
         if self.ready.is_empty() {
@@ -255,9 +260,9 @@ impl Channels {
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
         let now_ms = clock::mono_ms();
-        let (mut pass, mut filled) = (Pass::new(), 0);
-        while (pass.is_empty() || has_company && scratch.len() - filled >= ROOM_BYTES_MIN)
-            && let Some(token) = ready.pop_front()
+        let (mut pass, mut filled, mut took, mut is_long) = (Pass::new(), 0, Duration::ZERO, false);
+        while (pass.is_empty() || has_company && !is_long && scratch.len() - filled >= ROOM_BYTES_MIN)
+            && let Some((token, lane)) = ready.pop(|token| all.get(&token)?.lane_client(), now_ms)
         {
             let Some(channel) = all.get_mut(&token) else { continue };
             channel.is_queued = false;
@@ -270,7 +275,9 @@ impl Channels {
             }
             let (scratch, records) = (&mut scratch[filled..], records.as_deref_mut());
             let mut at = Intake { scratch, wire, budget, now_ms, records };
-            let received = channel.receive(&mut at).map(|received| {
+            let received = channel.receive(&mut at).map(|mut received| {
+                (received.lane, took) = (lane, took + received.took);
+                is_long = lane == Lane::Slow || took >= LONG_READ;
                 channel.work += received.len as u64 + CALL_WORK;
                 *work += received.len as u64 + CALL_WORK;
                 let start = filled;
@@ -456,8 +463,8 @@ impl Channels {
 }
 
 /// Queues a channel at most once, because two reads of it in one pass could not be told apart.
-fn queue(ready: &mut VecDeque<Token>, token: Token, channel: &mut Channel) {
+fn queue(ready: &mut ReadyQueue, token: Token, channel: &mut Channel) {
     if !std::mem::replace(&mut channel.is_queued, true) {
-        ready.push_back(token);
+        ready.push(token);
     }
 }

@@ -36,6 +36,8 @@ pub const BACKGROUND_NICE: i32 = 5;
 /// Incoming and outgoing logins each have their own threads, so that a slow token endpoint does not block clients'
 /// logins.
 const LOGIN_THREADS: usize = 2;
+/// The next client gets the worker for batches after this time.
+const VALIDATION_STEP: Duration = Duration::from_millis(20);
 /// A throttled cleaner checks its rate at least this often.
 const THROTTLE_POLL: Duration = Duration::from_millis(100);
 
@@ -233,6 +235,10 @@ impl Job {
                         let is_cancelled = work.cancelled();
                         let result = work.run(&mut |bytes| throttle.spend(bytes, &is_cancelled));
                         Output::Clean(work, result)
+                    }
+                    broker::Job::Validate(mut work) => {
+                        work.step(|| begun.elapsed() < VALIDATION_STEP);
+                        Output::Validate(work)
                     }
                     job => job.run(),
                 };

@@ -225,7 +225,7 @@ impl Job {
                 Output::Replay(replay, step)
             }
             Job::Validate(mut work) => {
-                work.step();
+                work.step(|| true);
                 Output::Validate(work)
             }
             Job::EncodeDeadLetters(work) => Output::DeadLetters(work()),

@@ -1,7 +1,7 @@
 //! Builds a batch from records, for Zwirn's own producers, control batches and the metadata log.
 
 use super::header::{ATTRIBUTES_AT, MAGIC, attributes};
-use super::{BatchHeader, CRC_AT, Compression, HEADER_LEN, LOG_OVERHEAD, TimestampType, compression, crc32c};
+use super::{BatchHeader, CRC_AT, Compression, HEADER_LEN, LOG_OVERHEAD, TimestampType, crc32c, encoder};
 use crate::wire::Writer;
 use crate::{LeaderEpoch, Offset};
 
@@ -101,17 +101,23 @@ impl BatchBuilder {
 
     /// Returns the encoded batch. It must contain at least one record.
     pub fn build(self) -> Vec<u8> {
-        assert!(self.count > 0, "a batch holds at least one record");
-        let (mut out, spec) = (self.batch.finish_inline().expect("plain bytes fit"), self.spec);
+        let spec = self.spec;
+        let (header, mut out) = self.into_plain();
         if spec.compression != Compression::None {
             let plain = std::mem::replace(&mut out, vec![0; HEADER_LEN]);
-            compression::compress(spec.compression, spec.level, &plain[HEADER_LEN..], &mut out)
-                .expect("writing to memory");
+            encoder::compress(spec.compression, spec.level, &plain[HEADER_LEN..], &mut out).expect("writing to memory");
         }
+        seal(header, out)
+    }
+
+    /// Returns a header without length and checksum, and the uncompressed records behind room for it.
+    pub(super) fn into_plain(self) -> (BatchHeader, Vec<u8>) {
+        assert!(self.count > 0, "a batch holds at least one record");
+        let spec = self.spec;
         let header = BatchHeader {
             magic: MAGIC,
             base_offset: spec.base_offset,
-            batch_length: (out.len() - LOG_OVERHEAD) as i32,
+            batch_length: 0,
             partition_leader_epoch: spec.partition_leader_epoch,
             crc: 0,
             attributes: attributes(spec.compression, TimestampType::CreateTime, spec.transactional, spec.control),
@@ -123,13 +129,19 @@ impl BatchBuilder {
             base_sequence: spec.base_sequence,
             records_count: self.count,
         };
-        let mut start = Vec::with_capacity(HEADER_LEN);
-        header.write(&mut start);
-        out[..HEADER_LEN].copy_from_slice(&start);
-        let crc = crc32c(&out[ATTRIBUTES_AT..]);
-        out[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
-        out
+        (header, self.batch.finish_inline().expect("plain bytes fit"))
     }
+}
+
+/// Writes the header, with the length and the checksum, into the room at the start of `out`.
+pub(super) fn seal(mut header: BatchHeader, mut out: Vec<u8>) -> Vec<u8> {
+    header.batch_length = (out.len() - LOG_OVERHEAD) as i32;
+    let mut start = Vec::with_capacity(HEADER_LEN);
+    header.write(&mut start);
+    out[..HEADER_LEN].copy_from_slice(&start);
+    let crc = crc32c(&out[ATTRIBUTES_AT..]);
+    out[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+    out
 }
 
 /// The length of a zigzag varint or varlong.

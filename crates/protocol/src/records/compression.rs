@@ -1,6 +1,6 @@
-//! The compression codecs. Every decoder has a limit on its output size.
+//! The compression codecs and their decoders. Every decoder has a limit on its output size.
 
-use std::io::{self, Read, Write};
+use std::io::Read;
 
 use zstd::zstd_safe::{DCtx, ResetDirective};
 
@@ -90,14 +90,16 @@ impl Scratch {
     }
 
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), RecordError> {
-        self.allowance = self.allowance.saturating_sub(bytes);
-        if self.allowance == 0 { Err(RecordError::OverAllowance) } else { Ok(()) }
+        spend(&mut self.allowance, bytes)
     }
 
     /// Decompresses a producer's batch within the allowance. A failed attempt costs the bytes that it has produced.
     pub(super) fn unpack_produced(&mut self, compression: Compression, bytes: &[u8]) -> Result<&[u8], RecordError> {
         // Input of many tiny blocks takes long and yields little.
         self.spend(CODEC_SETUP_BYTES + 4 * bytes.len())?;
+        if compression == Compression::Zstd {
+            self.spend(2 * CODEC_SETUP_BYTES * zstd_blocks(bytes).saturating_sub(1))?;
+        }
         let max = self.allowance.min(DECOMPRESSED_BYTES_MAX);
         let result = unpack(compression, bytes, Strictness::Strict, max, self).map(drop);
         self.spend(if result == Err(RecordError::ExpandsBeyond(max)) { max } else { self.buf.len() })?;
@@ -105,8 +107,45 @@ impl Scratch {
     }
 }
 
-/// Starting a codec takes about as long as decompressing and checking this many bytes.
+/// Starting a codec, or building the tables of a block, takes about as long as decompressing and checking this many bytes.
 pub(super) const CODEC_SETUP_BYTES: usize = 2048;
+
+pub(super) fn spend(allowance: &mut usize, bytes: usize) -> Result<(), RecordError> {
+    *allowance = allowance.saturating_sub(bytes);
+    if *allowance == 0 { Err(RecordError::OverAllowance) } else { Ok(()) }
+}
+
+/// Counts the blocks of a series of zstd frames (RFC 8878), as far as their headers are complete. A dozen bytes can make the decoder
+/// build all its tables, and the library does not report blocks.
+fn zstd_blocks(mut rest: &[u8]) -> usize {
+    let skip = |rest: &mut &[u8], len: usize| *rest = rest.get(len..).unwrap_or_default();
+    let mut blocks = 0;
+    loop {
+        let descriptor = match *rest {
+            [0x28, 0xb5, 0x2f, 0xfd, descriptor, ..] => descriptor,
+            [0x50..=0x5f, 0x2a, 0x4d, 0x18, a, b, c, d, ..] => {
+                skip(&mut rest, (u32::from_le_bytes([a, b, c, d]) as usize).saturating_add(8));
+                continue;
+            }
+            _ => return blocks,
+        };
+        // A frame has a window descriptor, or else at least one byte for its content size.
+        let is_single_segment = descriptor & 0x20 != 0;
+        let size_len =
+            if descriptor >> 6 == 0 { 1 } else { (1 << (descriptor >> 6)) + usize::from(!is_single_segment) };
+        skip(&mut rest, 5 + size_len + (1 << (descriptor & 3)) / 2);
+        while let [a, b, c, ..] = *rest {
+            let (header, is_run) = (u32::from_le_bytes([a, b, c, 0]) as usize, a & 6 == 2);
+            skip(&mut rest, 3 + if is_run { 1 } else { header >> 3 });
+            blocks += 1;
+            if header & 1 != 0 {
+                break;
+            }
+        }
+        let checksum_len = usize::from(descriptor & 4);
+        skip(&mut rest, checksum_len);
+    }
+}
 
 /// zstd's decoder state, which includes a window of megabytes.
 #[derive(Default)]
@@ -177,7 +216,7 @@ pub(super) fn unpack<'s>(
     out.clear();
     match compression {
         Compression::None => out.extend_from_slice(bytes.get(..max).unwrap_or(bytes)),
-        Compression::Gzip => gzip::decode(bytes, strictness, max, out)?,
+        Compression::Gzip => gzip::decode(bytes, strictness, max, &mut scratch.allowance, out)?,
         Compression::Lz4 => lz4::decode(bytes, strictness, max, &mut scratch.block, out)?,
         Compression::Zstd => scratch.zstd.decode(bytes, max, out)?,
         Compression::Snappy => unsnap(bytes, strictness, max, out)?,
@@ -195,10 +234,8 @@ pub(super) fn read_bounded(reader: impl Read, max: usize, out: &mut Vec<u8>) -> 
 }
 
 /// The Java library (xerial) frames snappy data as a magic number, two versions and length-prefixed blocks.
-const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
+pub(super) const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 const XERIAL_HEADER_LEN: usize = 16;
-/// Kafka's block size.
-const XERIAL_BLOCK: usize = 32 << 10;
 
 fn unsnap(bytes: &[u8], strictness: Strictness, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
     if !bytes.starts_with(&XERIAL_MAGIC) {
@@ -241,79 +278,5 @@ fn unsnap_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), Recor
     out.resize(at + len, 0);
     let target = out.get_mut(at..).unwrap_or_default();
     snap::raw::Decoder::new().decompress(block, target).map_err(broken)?;
-    Ok(())
-}
-
-/// This `compression.lz4.level` selects the fast compressor. Every other level selects the high-compression one.
-const LZ4_FAST: i32 = 9;
-/// The levels of the high-compression compressor. Kafka's levels 13 to 17 behave like 12.
-const LZ4_LEVELS: (i32, i32) = (2, 12);
-
-/// How many times longer compressing a byte takes than decompressing and checking it.
-pub(super) fn cost_factor(compression: Compression, level: Option<i32>) -> usize {
-    match (compression, level) {
-        (Compression::Zstd, Some(16..)) => 128,
-        (Compression::Zstd, Some(7..)) | (Compression::Gzip, _) => 8,
-        (Compression::Lz4, Some(level)) if level != LZ4_FAST => 32,
-        _ => 2,
-    }
-}
-
-/// Compresses as Kafka's Java code does. `level` must be valid for the codec's configuration key; `None` selects the
-/// default.
-pub(super) fn compress(
-    compression: Compression,
-    level: Option<i32>,
-    bytes: &[u8],
-    out: &mut Vec<u8>,
-) -> io::Result<()> {
-    match compression {
-        Compression::None => out.extend_from_slice(bytes),
-        Compression::Gzip => {
-            let level = level.and_then(|level| u32::try_from(level).ok());
-            let level = level.map_or(flate2::Compression::default(), |level| flate2::Compression::new(level.min(9)));
-            let mut encoder = flate2::write::GzEncoder::new(out, level);
-            encoder.write_all(bytes)?;
-            encoder.finish()?;
-        }
-        Compression::Lz4 if level.is_some_and(|level| level != LZ4_FAST) => {
-            let (least, most) = LZ4_LEVELS;
-            let preferences = lzzzz::lz4f::PreferencesBuilder::new()
-                .compression_level(level.unwrap_or(LZ4_FAST).clamp(least, most))
-                .block_size(lzzzz::lz4f::BlockSize::Max64KB)
-                .block_mode(lzzzz::lz4f::BlockMode::Independent)
-                .build();
-            lzzzz::lz4f::compress_to_vec(bytes, out, &preferences)?;
-        }
-        Compression::Lz4 => {
-            let info = lz4_flex::frame::FrameInfo::new()
-                .block_size(lz4_flex::frame::BlockSize::Max64KB)
-                .block_mode(lz4_flex::frame::BlockMode::Independent);
-            let mut encoder = lz4_flex::frame::FrameEncoder::with_frame_info(info, out);
-            encoder.write_all(bytes)?;
-            encoder.finish().map_err(io::Error::other)?;
-        }
-        Compression::Zstd => {
-            let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
-            let mut encoder = zstd::stream::write::Encoder::new(out, level)?;
-            if level > zstd::DEFAULT_COMPRESSION_LEVEL {
-                // Without the input size, high levels allocate for the worst case: about 800 MiB at level 22.
-                encoder.set_pledged_src_size(Some(bytes.len() as u64))?;
-                encoder.include_contentsize(false)?;
-            }
-            encoder.write_all(bytes)?;
-            encoder.finish()?;
-        }
-        Compression::Snappy => {
-            out.extend_from_slice(&XERIAL_MAGIC);
-            out.extend_from_slice(&1i32.to_be_bytes());
-            out.extend_from_slice(&1i32.to_be_bytes());
-            for block in bytes.chunks(XERIAL_BLOCK) {
-                let block = snap::raw::Encoder::new().compress_vec(block).map_err(io::Error::other)?;
-                out.extend_from_slice(&(block.len() as u32).to_be_bytes());
-                out.extend_from_slice(&block);
-            }
-        }
-    }
     Ok(())
 }

@@ -7,10 +7,12 @@
 mod builder;
 mod compression;
 mod control;
+mod encoder;
 mod gzip;
 mod header;
 mod lz4;
 mod old;
+mod recompression;
 mod record;
 mod retain;
 mod validate;
@@ -27,10 +29,12 @@ pub use header::{
     set_log_append_time, set_partition_leader_epoch,
 };
 pub use old::MESSAGE_LEN_MIN;
+pub use recompression::{Recompression, recompress};
 pub use record::{Headers, Record, RecordIter};
 pub use retain::{retain, retain_empty};
 pub use validate::{
-    BatchSummary, RecordFault, Rules, ValidatedBatch, ValidationError, inspect, prepare, recompress, validate,
+    BatchSummary, Preparation, RecordFault, Rules, ValidatedBatch, ValidationError, begin_preparation,
+    finish_preparation, inspect, prepare, validate,
 };
 
 use std::fmt;

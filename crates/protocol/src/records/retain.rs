@@ -3,7 +3,7 @@
 
 use super::header::{ATTRIBUTES_AT, COMPRESSION_MASK, DELETE_HORIZON, MAGIC};
 use super::record::Record;
-use super::{BatchHeader, CRC_AT, HEADER_LEN, LOG_OVERHEAD, RecordError, TimestampType, compression, crc32c};
+use super::{BatchHeader, CRC_AT, HEADER_LEN, LOG_OVERHEAD, RecordError, TimestampType, crc32c, encoder};
 use crate::wire::Writer;
 
 /// Appends a batch with the `records` for which `keep` is true, and returns its header.
@@ -82,7 +82,7 @@ fn finish(mut header: BatchHeader, body: &[u8], out: &mut Vec<u8>) -> Result<Bat
     let at = out.len();
     header.write(out);
     debug_assert_eq!(out.len() - at, HEADER_LEN);
-    compression::compress(header.compression()?, None, body, out)
+    encoder::compress(header.compression()?, None, body, out)
         .map_err(|error| RecordError::Decompression(error.to_string()))?;
     let batch = out.get_mut(at..).expect("written above");
     header.batch_length = (batch.len() - LOG_OVERHEAD) as i32;

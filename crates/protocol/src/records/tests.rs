@@ -213,7 +213,7 @@ fn only_forms_that_java_reads_are_accepted_and_stored_forms_stay_readable() {
 fn strict_decoding_bounds_empty_streams_and_the_output() {
     let pack = |codec, plain: &[u8]| {
         let mut packed = Vec::new();
-        compression::compress(codec, None, plain, &mut packed).expect("a vector takes everything");
+        encoder::compress(codec, None, plain, &mut packed).expect("a vector takes everything");
         packed
     };
     let unpack = |codec, packed: &[u8], max| {
@@ -237,7 +237,7 @@ fn a_batch_that_is_cut_off_does_not_affect_the_next() {
     let mut scratch = Scratch::default();
     for (codec, _) in CODECS {
         let mut packed = Vec::new();
-        compression::compress(codec, None, &plain, &mut packed).expect("a vector takes everything");
+        encoder::compress(codec, None, &plain, &mut packed).expect("a vector takes everything");
         assert!(compression::decompress(codec, &packed[..packed.len() / 2], plain.len(), &mut scratch).is_err());
         assert!(compression::decompress(codec, &packed, plain.len(), &mut scratch).is_ok_and(|out| out == plain));
     }
@@ -326,5 +326,80 @@ fn damaged_bytes_are_errors_not_panics() {
                 }
             }
         }
+    }
+}
+
+/// Returns a batch with one record, whose records field is `pack` of the encoded record.
+fn packed_batch(value: &[u8], compression: Compression, pack: impl Fn(&[u8]) -> Vec<u8>) -> Vec<u8> {
+    let mut builder = BatchBuilder::new(BatchSpec { compression, ..Default::default() });
+    builder.append(0, None, Some(value), &[]);
+    let (header, plain) = builder.into_plain();
+    builder::seal(header, [&plain[..HEADER_LEN], &pack(&plain[HEADER_LEN..])].concat())
+}
+
+/// Compresses the bytes with a flush after each `piece`.
+fn flushed(codec: Compression, plain: &[u8], piece: usize) -> Vec<u8> {
+    let write = |to: &mut dyn std::io::Write| {
+        plain.chunks(piece).for_each(|piece| to.write_all(piece).and_then(|()| to.flush()).expect("memory"));
+    };
+    let mut out = Vec::new();
+    match codec {
+        Compression::Gzip => write(&mut flate2::write::GzEncoder::new(&mut out, Default::default())),
+        _ => {
+            let mut encoder = zstd::stream::write::Encoder::new(&mut out, 1).expect("memory");
+            encoder.include_checksum(true).expect("a parameter");
+            write(&mut encoder.auto_finish());
+        }
+    }
+    out
+}
+
+#[test]
+fn tiny_blocks_and_streams_count_as_work() {
+    for codec in [Compression::Gzip, Compression::Zstd] {
+        let code_of = |pack: &dyn Fn(&[u8]) -> Vec<u8>, allowance| {
+            let mut scratch = Scratch::default();
+            scratch.set_allowance(allowance);
+            prepare(&packed_batch(&[7; 4_000], codec, pack), &rules(), None, &mut scratch).err().map(|error| error.code)
+        };
+        assert_eq!(code_of(&|plain| flushed(codec, plain, 1_000), 1 << 20), None);
+        let skippable: &[u8] = if codec == Compression::Zstd { &[0x53, 0x2a, 0x4d, 0x18, 1, 0, 0, 0, 0] } else { &[] };
+        let blocks = |plain: &[u8]| [skippable, &flushed(codec, plain, 1)].concat();
+        let streams = |plain: &[u8]| plain.chunks(4).flat_map(|piece| flushed(codec, piece, 4)).collect();
+        for pack in [&blocks as &dyn Fn(&[u8]) -> Vec<u8>, &streams] {
+            assert_eq!([1 << 20, 1 << 30].map(|bytes| code_of(pack, bytes)), [Some(ErrorCode::MessageTooLarge), None]);
+        }
+    }
+}
+
+#[test]
+fn gzip_blocks_may_end_anywhere_in_the_buffer() {
+    for len in (0..70).chain(32_760..32_780).chain(65_530..65_540) {
+        let plain = Vec::from_iter((0..len).map(|n: usize| (n * n / 97) as u8));
+        for piece in [len.max(1), 8_192, 32_767] {
+            let (packed, mut scratch) = (flushed(Compression::Gzip, &plain, piece), Scratch::default());
+            let out =
+                compression::unpack(Compression::Gzip, &packed, compression::Strictness::Strict, len, &mut scratch);
+            assert!(out.is_ok_and(|out| out == plain), "{len} bytes in pieces of {piece}");
+        }
+    }
+}
+
+#[test]
+fn recompression_pauses_between_pieces_and_ends_at_the_size_limit() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let value = Vec::from_iter((0..4 << 20).map(|_| rng.u8(..) | 0x80));
+    for (codec, level) in CODECS.map(|(codec, _)| (codec, None)).into_iter().chain([(Compression::Lz4, Some(2))]) {
+        let run = |len: usize, message_bytes_max| {
+            let bytes = packed_batch(&value[..len], Compression::None, <[u8]>::to_vec);
+            let batch = Batch::parse(&bytes).expect("a batch");
+            let mut work =
+                Recompression::new(&batch, (codec, level), message_bytes_max, &mut Scratch::default()).expect("valid");
+            let pieces = 1 + std::iter::from_fn(|| work.advance().then_some(())).count();
+            let result = finish_preparation(work).map_err(|error| error.code);
+            (pieces, result.map(|packed| rebuilt(&Batch::parse(&packed).expect("a batch")) == bytes))
+        };
+        assert_eq!(run(300_000, 1 << 20), (5, Ok(true)), "{codec:?}");
+        assert!(matches!(run(value.len(), 100_000), (..8, Err(ErrorCode::MessageTooLarge))), "{codec:?}");
     }
 }

@@ -5,8 +5,7 @@
 
 use std::fmt;
 
-use super::compression::{CODEC_SETUP_BYTES, cost_factor};
-use super::{Batch, BatchHeader, Batches, Compression, RecordError, RecordIter, Scratch, TimestampType};
+use super::{Batch, BatchHeader, Batches, Compression, Recompression, RecordError, RecordIter, Scratch, TimestampType};
 use crate::Offset;
 use crate::error::ErrorCode;
 use crate::messages::ProduceRequest;
@@ -212,29 +211,59 @@ pub fn validate(
     })
 }
 
+/// The result of [`begin_preparation`].
+pub enum Preparation {
+    /// It holds the batch to append if the header was wrong.
+    Done(Option<Vec<u8>>),
+    /// The topic has another codec.
+    Recompression(Box<Recompression>),
+}
+
 /// Validates the records of one partition. Returns the batch to append if it differs from `bytes`, because its header
-/// was wrong or the topic has another codec.
+/// was wrong or the topic has another codec. It cannot pause, so the allowance has to cover the slowest compression.
 pub fn prepare(
     bytes: &[u8],
     rules: &Rules,
     summary: Option<BatchSummary>,
     scratch: &mut Scratch,
 ) -> Result<Option<Vec<u8>>, ValidationError> {
+    match begin_preparation(bytes, rules, summary, scratch)? {
+        Preparation::Done(corrected) => Ok(corrected),
+        Preparation::Recompression(work) => {
+            scratch.spend(work.extra_work_max)?;
+            finish_preparation(*work).map(Some)
+        }
+    }
+}
+
+/// Like [`prepare`], but it leaves the compression to the caller.
+#[inline]
+pub fn begin_preparation(
+    bytes: &[u8],
+    rules: &Rules,
+    summary: Option<BatchSummary>,
+    scratch: &mut Scratch,
+) -> Result<Preparation, ValidationError> {
     let validated = validate(bytes, rules, summary, scratch)?;
     let corrected = validated.max_timestamp.map(|max_timestamp| {
         let mut corrected = bytes.to_vec();
         super::set_create_time(&mut corrected, max_timestamp);
         corrected
     });
-    let Some(codec) = validated.recompress else { return Ok(corrected) };
+    let Some(codec) = validated.recompress else { return Ok(Preparation::Done(corrected)) };
     let batch = Batch::parse(corrected.as_deref().unwrap_or(bytes))?;
-    let mut other = recompress(&batch, codec, rules.level, scratch)?;
-    check_size(other.len(), rules)?;
-    other.shrink_to_fit();
-    Ok(Some(other))
+    let work = Recompression::new(&batch, (codec, rules.level), rules.message_bytes_max, scratch)?;
+    Ok(Preparation::Recompression(Box::new(work)))
 }
 
-/// The limit applies to the batch as received and, after recompression, also as stored.
+/// Returns the batch to append.
+pub fn finish_preparation(work: Recompression) -> Result<Vec<u8>, ValidationError> {
+    work.into_batch().map_err(|max| {
+        let message = format!("with the topic's compression.type, the batch exceeds max.message.bytes = {max}");
+        ValidationError::new(ErrorCode::MessageTooLarge, message)
+    })
+}
+
 fn check_size(batch_bytes: usize, rules: &Rules) -> Result<(), ValidationError> {
     if batch_bytes <= rules.message_bytes_max {
         return Ok(());
@@ -303,32 +332,4 @@ fn fault_message(fault: ErrorCode, record: &super::Record<'_>, rules: &Rules) ->
         ),
         _ => "a compacted topic does not accept a record without a key".to_owned(),
     }
-}
-
-/// Rewrites a produced batch with another codec and keeps its producer fields and offsets. `level` must be valid for that codec.
-pub fn recompress(
-    batch: &Batch<'_>,
-    to: Compression,
-    level: Option<i32>,
-    scratch: &mut Scratch,
-) -> Result<Vec<u8>, RecordError> {
-    let header = batch.header;
-    let spec = super::BatchSpec {
-        base_offset: header.base_offset,
-        partition_leader_epoch: header.partition_leader_epoch,
-        compression: to,
-        level,
-        producer_id: header.producer_id,
-        producer_epoch: header.producer_epoch,
-        base_sequence: header.base_sequence,
-        transactional: header.is_transactional(),
-        control: false,
-    };
-    let mut builder = super::BatchBuilder::new(spec);
-    for record in RecordIter::new(header, batch.produced_bytes(scratch)?) {
-        let record = record?;
-        builder.append_encoded(record.timestamp, &record.tail());
-    }
-    scratch.spend((builder.size() + CODEC_SETUP_BYTES) * cost_factor(to, level))?;
-    Ok(builder.build())
 }
