@@ -33,6 +33,8 @@ const SPARE_DESCRIPTORS: usize = 8;
 /// While a client still receives a metrics page of at most this age, others get the same page. Slow readers therefore
 /// hold few pages in memory.
 const METRICS_SHARED_MS: i64 = 2_000;
+/// A large page is shared for longer, so that the pages of slow readers grow by at most this many bytes in a millisecond.
+const METRICS_BYTES_PER_MS: usize = 8 << 10;
 /// Two ticks of the kernel's clock take at most this long.
 const SILENCE_ERROR_MS: i64 = 20;
 const TICK_MS: i64 = 500;
@@ -67,7 +69,7 @@ pub struct Endpoint {
     node: NodeLink,
     /// The questions that the node's loop has not answered yet.
     asked: BTreeSet<Route>,
-    /// The last metrics page, and when it was made.
+    /// The last metrics page, and the time until which scrapes share it.
     metrics: (Weak<Reply>, i64),
 }
 
@@ -144,17 +146,19 @@ impl Endpoint {
         }
     }
 
-    /// A request that arrived after the question waits for the next reply, so that no client sees an older state.
+    /// A request that arrived after the question waits for the next reply, so that no probe sees an older state.
+    /// Scrapes share the page instead, or slow readers would hold two pages for each overlap.
     fn on_reply(&mut self, route: Route, reply: Arc<Reply>) {
         self.asked.remove(&route);
         // The reply may free connections before their grace has ended.
         self.accept_ms = self.accept_ms.map(|_| clock::mono_ms());
         if route == Route::Metrics {
-            self.metrics = (Arc::downgrade(&reply), clock::mono_ms());
+            let shared_ms = METRICS_SHARED_MS.max((reply.body.len() / METRICS_BYTES_PER_MS) as i64);
+            self.metrics = (Arc::downgrade(&reply), clock::mono_ms() + shared_ms);
         }
         let waiting = self.connections.iter_mut().filter_map(|(token, open)| Some((*token, open.mark_asked(route)?)));
         for (token, is_covered) in waiting.collect::<Vec<_>>() {
-            if is_covered { self.answer(token, reply.clone()) } else { self.ask(route) }
+            if is_covered || route == Route::Metrics { self.answer(token, reply.clone()) } else { self.ask(route) }
         }
     }
 
@@ -243,7 +247,7 @@ impl Endpoint {
             Step::Close => {}
             Step::HandOff(head, body_start) => drop(self.hand_off(token, connection, head, body_start)),
             Step::Ask(route) => {
-                let is_recent = route == Route::Metrics && clock::mono_ms() - self.metrics.1 < METRICS_SHARED_MS;
+                let is_recent = route == Route::Metrics && clock::mono_ms() < self.metrics.1;
                 if let Some(page) = self.metrics.0.upgrade().filter(|_| is_recent) {
                     connection.answer(page);
                     return self.drive(token, connection);
