@@ -47,9 +47,10 @@ fn fetch(session: &mut Session, nodes: &[i32]) -> Result<(BTreeMap<String, Mirro
 /// Returns the mirror that copies one of the topics, if the visitor may see it and its report fits the memory budget.
 pub fn copier_of(session: &mut Session, topics: &[&str]) -> Result<Option<String>> {
     session.memory.end_query().map_or(Ok(()), Err)?;
-    let answer = session.client.once(Target::Any, |_| Query::default().to_request()).ok();
-    let report = answer.and_then(|answer| Report::from_tags(&answer.get().ok()?.unknown_tags));
-    session.memory.end_query();
+    let answer =
+        session.client.call("describeMirrors", Target::Any, |_| Query::default().to_request(), |_| ErrorCode::None);
+    let report = answer.and_then(|answer| Ok(Report::from_tags(&answer.get()?.unknown_tags)));
+    let report = if session.memory.end_query().is_some() { None } else { report? };
     let mut mirrors = report.into_iter().flat_map(|report| report.mirrors);
     Ok(mirrors
         .find(|(_, mirror)| topics.iter().any(|topic| mirror.topics.get(*topic).is_some_and(is_copy)))
