@@ -145,8 +145,11 @@ fn write_and_read(
             .map(drop)
     })
     .map_err(|why| with_log(why, container))?;
-    tool(container, "kafka-topics --create --if-not-exists --partitions 1", "")
-        .map_err(|why| with_log(why, container))?;
+    // The default replication factor may need brokers that are still starting.
+    wait_until(READY_MAX, "a topic", || {
+        tool(container, "kafka-topics --create --if-not-exists --partitions 1", "").map(drop)
+    })
+    .map_err(|why| with_log(why, container))?;
     tool(container, "kafka-console-producer", "first\nsecond\n").map_err(|why| with_log(why, container))?;
     // Only one consumer joins a group, because that takes longer.
     let start = if is_member { "--from-beginning" } else { "--partition 0 --offset earliest" };

@@ -55,7 +55,10 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     env.line(&format!("{tool} --delete --group {GROUP}"))?.has("was successful")?;
     // Kafka's replay fails if the tombstones are in another order.
     elect(env, &cluster, JVM)?;
-    env.line(&format!("{tool} --describe --group {GROUP}"))?.has(&format!("Group {GROUP} not found."))?;
+    // Kafka describes the state at the high watermark, which a new leader learns from its followers' next fetches.
+    wait_until(LIMIT, "the deletion's replay", || {
+        env.line(&format!("{tool} --describe --group {GROUP}"))?.has(&format!("Group {GROUP} not found.")).map(drop)
+    })?;
     notes.push("four moves without a rebalance".to_owned());
     cluster.done();
     Ok(())
