@@ -21,6 +21,7 @@ const WARM_UP_ELEMENTS: usize = 2_000;
 /// The limits of Zwirn's APIs, in quarters of `zwirn.request.max.elements`. The first is the controller's limit for new topics.
 const QUARTERS: [usize; 6] = [1, 4, 12, 24, 40, 80];
 const TIMEOUT: Duration = Duration::from_secs(20);
+const INTERVAL: Duration = Duration::from_millis(1);
 const OWN_TOPIC: &str = "neighbour";
 
 /// Returns the response without its length prefix.
@@ -67,9 +68,20 @@ fn produce(address: &str, longest: &AtomicU64, is_over: &AtomicBool) -> Result<(
         if result.is_err() {
             stream = connect(address)?;
         }
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::sleep(INTERVAL);
     }
     Ok(())
+}
+
+/// Returns the longest delay of a thread that only sleeps. No broker can keep its clients' waits below that.
+fn longest_timer_delay(is_over: &AtomicBool) -> Duration {
+    let mut longest = Duration::ZERO;
+    while !is_over.load(Relaxed) {
+        let began = Instant::now();
+        std::thread::sleep(INTERVAL);
+        longest = longest.max(began.elapsed().saturating_sub(INTERVAL));
+    }
+    longest
 }
 
 /// Each request is sent with multiples of `elements`. `only` selects those whose description contains one of its comma-separated
@@ -87,6 +99,7 @@ pub fn run(nodes: &Nodes, elements: usize, only: &str) -> Result<(), Failure> {
     let (longest, is_over) = (&AtomicU64::new(0), &AtomicBool::new(false));
     std::thread::scope(|scope| {
         let producer = scope.spawn(move || produce(address, longest, is_over).map_err(|error| error.to_string()));
+        let timer = scope.spawn(|| longest_timer_delay(is_over));
         let (mut worst, mut memory) = (0.0_f64, 0.0_f64);
         for of_api in all.chunk_by(|a, b| a.key == b.key && only.is_empty()) {
             longest.store(0, Relaxed);
@@ -101,8 +114,10 @@ pub fn run(nodes: &Nodes, elements: usize, only: &str) -> Result<(), Failure> {
             worst = worst.max(ms);
         }
         less("a producer's longest wait during any request", "ms", worst);
-        less("the most memory after a request", "MB", memory);
         is_over.store(true, Relaxed);
+        let delay = timer.join().expect("the timer does not panic");
+        less("a bare timer's longest delay", "ms", delay.as_secs_f64() * 1e3);
+        less("the most memory after a request", "MB", memory);
         producer.join().expect("the producer does not panic")
     })
 }

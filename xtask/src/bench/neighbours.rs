@@ -1,5 +1,6 @@
 //! `cargo xtask bench neighbours`: what a producer waits while another client sends the most expensive request of each API
-//! (`xtask/load/src/neighbours.rs`). Each side runs one node.
+//! (`xtask/load/src/neighbours.rs`). Each round has a new node. A request costs the same in every round, so the
+//! medians keep its wait and drop the machine's own stalls.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use acceptance::process;
 
 use super::figures::{Figure, load, load_program, print_table};
 
-const USAGE: &str = "bench neighbours [--elements N] [--only kafka|zwirn]";
+const USAGE: &str = "bench neighbours [--elements N] [--rounds N] [--only kafka|zwirn]";
 const SETTINGS: &str = "offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\n\
                         transaction.state.log.min.isr=1\nshare.coordinator.state.topic.replication.factor=1\n\
                         share.coordinator.state.topic.min.isr=1\nmin.insync.replicas=1\ndefault.replication.factor=1\n\
@@ -17,11 +18,11 @@ const SETTINGS: &str = "offsets.topic.replication.factor=1\ntransaction.state.lo
                         super.users=User:ANONYMOUS\n";
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let mut elements = 20_000;
-    let sides = super::parse_numbers(args, USAGE, &mut [("--elements", &mut elements)])?;
+    let (mut elements, mut rounds) = (20_000, 3);
+    let sides = super::parse_numbers(args, USAGE, &mut [("--elements", &mut elements), ("--rounds", &mut rounds)])?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
     let mut legs = Vec::new();
-    for side in sides {
+    for side in (0..rounds).flat_map(|_| sides.iter().copied()) {
         println!("{}:", side.name());
         let mut cluster = Cluster::lay_out(&env, &format!("bench-neighbours-{}", side.name()), 1, &|plan| {
             format!("process.roles=broker,controller\n{}{}{SETTINGS}", plan.static_voters(1), plan.combined_listeners())
@@ -32,6 +33,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         let mut command = load(&program, "neighbours", &cluster);
         command.args(["--elements", &elements.to_string()]);
         let said = process::output(command)?;
+        println!("{said}");
         legs.push((side.name(), said.lines().map(Figure::parse).collect::<Result<Vec<_>, _>>()?));
         super::end(cluster)?;
     }
