@@ -22,10 +22,10 @@ pub(crate) fn topic_config(image: &MetadataImage, node: &NodeConfig, topic: &str
     let own = image.topic_configs(topic);
     let mut config = TopicConfig::resolve(own, dynamic_configs(image, node), node);
     config.remote_storage_enable &= !metadata::is_system_topic(topic);
-    config.cleanup_policy.compact &= topic != metadata::REMOTE_METADATA_TOPIC;
     // DIFFERS: Kafka lets the brokers' default retention delete the index of remote storage and the state of share groups. Here only
-    // those topics' own settings do.
+    // those topics' own settings do, and neither topic is ever compacted, because its records of one key build on each other.
     if [metadata::REMOTE_METADATA_TOPIC, SHARE_STATE_TOPIC].contains(&topic) {
+        config.cleanup_policy.compact = false;
         for (key, limit) in
             [("retention.bytes", &mut config.retention_bytes), ("retention.ms", &mut config.retention_ms)]
         {

@@ -2,6 +2,7 @@
 
 use coordinator::{ClusterView, GroupSettings, StreamsSettings};
 use metadata::ConfigResource;
+use metadata::config::OffsetReset;
 use protocol::LeaderEpoch;
 use protocol::enums::config_resource_type;
 use protocol::wire::Uuid;
@@ -93,6 +94,12 @@ impl ClusterView for World<'_> {
             ),
         }
     }
+}
+
+pub(crate) fn offset_reset_of(group: &str, world: &World<'_>) -> OffsetReset {
+    let resource = ConfigResource { kind: config_resource_type::GROUP, name: group.to_owned() };
+    let text = world.image.config(&resource, "share.auto.offset.reset");
+    text.map(str::trim).and_then(OffsetReset::parse).unwrap_or(OffsetReset::Latest)
 }
 
 /// Returns a lookup of a group's settings by name, with the broker's minimum, maximum and default. A group's own value

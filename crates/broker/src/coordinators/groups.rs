@@ -259,7 +259,7 @@ impl Coordinators {
         let events = self.groups.runtime.take_events().into_iter();
         self.outcomes.extend(events.map(|event| Outcome::Event(to_event(event))));
         self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());
-        self.answer_groups();
+        self.answer_groups(world);
         busy
     }
 
@@ -282,10 +282,10 @@ impl Coordinators {
         }
     }
 
-    pub(super) fn answer_groups(&mut self) {
+    pub(super) fn answer_groups(&mut self, world: &World<'_>) {
         for completion in self.groups.runtime.take_completions() {
             match completion {
-                Completion::Answered(waiting, response) => self.on_group_response(waiting, response),
+                Completion::Answered(waiting, response) => self.on_group_response(waiting, response, world),
                 Completion::Refused(waiting, code) => self.refuse_waiting(waiting, code),
             }
         }
@@ -301,7 +301,7 @@ impl Coordinators {
         }
     }
 
-    fn on_group_response(&mut self, mut waiting: Waiting, response: Response) {
+    fn on_group_response(&mut self, mut waiting: Waiting, response: Response, world: &World<'_>) {
         let reply = waiting.reply;
         if let Some(change) = waiting.change.take_if(|_| !matches!(response, Response::ShareOperation(_))) {
             self.outcomes.extend(change.on_response(&response).into_iter().map(Outcome::Event));
@@ -332,7 +332,7 @@ impl Coordinators {
                     self.on_group_deleted(place, code);
                 }
             }
-            Response::ShareHeartbeat(heartbeat) => self.on_share_heartbeat(reply, *heartbeat),
+            Response::ShareHeartbeat(heartbeat) => self.on_share_heartbeat(reply, *heartbeat, world),
             Response::AlterShareOffsets(response) => self.respond(reply, &response),
             Response::DeleteShareOffsets(response) => self.respond(reply, &response),
             Response::ShareOperation(operation) => self.start_operation(*operation, Some(waiting)),

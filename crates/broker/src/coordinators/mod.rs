@@ -52,7 +52,7 @@ use share::Share;
 use transactions::Transactions;
 use verification::Verification;
 
-pub(crate) use cluster_view::{ClientClusterView, group_setting};
+pub(crate) use cluster_view::{ClientClusterView, group_setting, offset_reset_of};
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use hanging_outcome::{OWN_EPOCH_TAG, UNFILTERED_TAG};
 pub(crate) use memory::Growth;
@@ -161,9 +161,9 @@ impl Coordinators {
     }
 
     /// Drops all shards when the broker shuts down.
-    pub fn end_service(&mut self) {
+    pub fn end_service(&mut self, world: &World<'_>) {
         self.groups.runtime.drop_all();
-        self.answer_groups();
+        self.answer_groups(world);
         self.transactions.runtime.drop_all();
         self.answer_transactions();
         self.share.service.runtime.drop_all();

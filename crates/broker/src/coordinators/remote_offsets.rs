@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
+use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::time::Now;
@@ -71,14 +72,10 @@ impl Coordinators {
     }
 
     pub(super) fn on_remote_offsets(&mut self, version: i16, body: &[u8], world: &World<'_>) {
-        let Ok(response) = decode_all::<ListOffsetsResponse<'_>>(body, version) else { return };
-        for topic in &response.topics {
-            for part in topic.partitions.iter().filter(|part| part.error_code == 0 && part.offset >= 0) {
-                if let Some(key) = world.image.partition_key(&topic.name, part.partition_index) {
-                    self.remote_offsets.ends.insert(key, Offset(part.offset));
-                }
-            }
-        }
+        let ends = end_offsets_in(Some((version, body)), world).into_iter();
+        self.remote_offsets
+            .ends
+            .extend(ends.filter_map(|(key, end)| Some((key, end.ok().filter(|end| end.is_known())?))));
     }
 }
 
@@ -108,4 +105,21 @@ pub(super) fn end_offset_requests(
     }
     let request = |topics| Outgoing::new(ListOffsetsRequest { replica_id: CONSUMER, topics, ..Default::default() });
     by_leader.into_iter().map(|(leader, topics)| (leader, request(topics))).collect()
+}
+
+/// Returns the results in the version and body of a response to one of those requests.
+pub(super) fn end_offsets_in(
+    response: Option<(i16, &[u8])>,
+    world: &World<'_>,
+) -> BTreeMap<PartitionKey, Result<Offset, ErrorCode>> {
+    let response = response.and_then(|(version, body)| decode_all(body, version).ok());
+    let mut ends = BTreeMap::new();
+    for topic in response.iter().flat_map(|response: &ListOffsetsResponse<'_>| &response.topics) {
+        for partition in &topic.partitions {
+            let code = ErrorCode::from_i16(partition.error_code);
+            let end = if code == ErrorCode::None { Ok(Offset(partition.offset)) } else { Err(code) };
+            ends.extend(world.image.partition_key(&topic.name, partition.partition_index).map(|key| (key, end)));
+        }
+    }
+    ends
 }

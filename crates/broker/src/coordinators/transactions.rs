@@ -18,7 +18,7 @@ use super::markers::SentMarkers;
 use super::memory::StateKind;
 use super::rewrites::RewritePace;
 use super::runtime::{Completion, Runtime};
-use super::share::{EndOffsetsQuery, UnloadQuery};
+use super::share::{EndOffsetsQuery, StartQuery, UnloadQuery};
 use crate::gateway::ReplyTo;
 use crate::limits::MemoryBudget;
 use crate::links::Failure;
@@ -64,6 +64,8 @@ pub(crate) enum CoordinatorOp {
     ShareState(u64),
     /// DescribeShareGroupOffsets needs the end offsets of a leader.
     ShareEndOffsets(EndOffsetsQuery),
+    /// A share group that starts at the end of a topic needs the end offsets of a leader.
+    ShareStart(StartQuery),
     /// A leader drops the cached state of a share group.
     ShareUnload(UnloadQuery),
 }
@@ -339,6 +341,7 @@ impl Coordinators {
             CoordinatorOp::EndOffsets => self.on_remote_offsets(version, body, world),
             CoordinatorOp::ShareState(id) => self.on_state_response(id, Ok((version, body)), world),
             CoordinatorOp::ShareEndOffsets(query) => self.on_share_end_offsets(&query, Ok((version, body)), world),
+            CoordinatorOp::ShareStart(query) => self.on_share_start(&query, Some((version, body)), world),
             CoordinatorOp::ShareUnload(query) => self.on_share_unloaded(query, None, world),
         }
     }
@@ -352,6 +355,7 @@ impl Coordinators {
             CoordinatorOp::EndOffsets => {}
             CoordinatorOp::ShareState(id) => self.on_state_response(id, Err(failure), world),
             CoordinatorOp::ShareEndOffsets(query) => self.on_share_end_offsets(&query, Err(failure), world),
+            CoordinatorOp::ShareStart(query) => self.on_share_start(&query, None, world),
             CoordinatorOp::ShareUnload(query) => self.on_share_unloaded(query, Some(failure), world),
         }
     }

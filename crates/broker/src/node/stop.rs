@@ -124,7 +124,7 @@ impl Node {
                 Shutdown::Broker { until_ms: now.mono_ms + CONTROLLED_SHUTDOWN_MS }
             }
             Shutdown::Broker { .. } => {
-                self.coordinators.end_service();
+                self.coordinators.end_service(&world!(self, now));
                 self.settle_coordinators(now);
                 self.replicas.end_service();
                 self.shares.end_service();

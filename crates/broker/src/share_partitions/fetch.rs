@@ -352,13 +352,13 @@ impl SharePartitions {
                 first_batch: if is_first { u32::MAX } else { bytes_left },
                 read_ahead: &mut read_ahead_left,
             };
-            limits.ranges_max = allowance.ranges_max(key, self, world);
+            (limits.ranges_max, limits.has_company) = (allowance.ranges_max(key, self, world), !is_first);
             let ranges = self.range_count(key);
             let progress = self.read(key, &fetch.session.member, limits, budget, replicas, world);
             allowance.take_ranges(self.range_count(key).saturating_sub(ranges));
             match progress {
                 Ok(ReadProgress::Delivered(delivery)) => {
-                    limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
+                    limits.max_records = self.records_left(key, &delivery, limits.max_records);
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
                     (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
                     self.note_acquisition(key, &fetch.session, is_first);
@@ -376,6 +376,16 @@ impl SharePartitions {
         }
         self.responses.add((max_bytes - bytes_left) as usize, world.now);
         attempt
+    }
+
+    /// The number of records that other partitions may add to a response after this delivery.
+    fn records_left(&self, key: CacheKey, delivery: &Delivery, before: i64) -> i64 {
+        let state = self.partitions.get(&key).and_then(|cached| cached.state());
+        let last = delivery.acquired.last().zip(state);
+        match last.is_some_and(|(range, state)| state.is_isolated(range.delivery_count)) {
+            true => 0,
+            false => before - delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>(),
+        }
     }
 
     fn read_awaited_until_ms(&self, key: CacheKey, world: &World<'_>) -> Option<i64> {

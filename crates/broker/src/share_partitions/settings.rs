@@ -7,7 +7,7 @@ use metadata::features::DEAD_LETTERS;
 use protocol::enums::config_resource_type;
 use replication::Isolation;
 
-use crate::coordinators::group_setting;
+use crate::coordinators::{group_setting, offset_reset_of};
 use crate::world::World;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl GroupSettings {
         GroupSettings {
             delivery,
             isolation: if reads_committed { Isolation::Committed } else { Isolation::HighWatermark },
-            offset_reset: text("share.auto.offset.reset").and_then(OffsetReset::parse).unwrap_or(OffsetReset::Latest),
+            offset_reset: offset_reset_of(group, world),
             dead_letter_topic,
             copies_dead_letters: flag("errors.deadletterqueue.copy.record.enable", false),
         }

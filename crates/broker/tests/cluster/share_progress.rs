@@ -312,3 +312,40 @@ fn the_default_size_retention_does_not_delete_the_share_state() {
     let mut consumer = cluster.share_consumer("a", topic);
     assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(0, 1, 1)]);
 }
+
+#[test]
+fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fetch() {
+    let (mut cluster, _) = queue(3, 0, &[]);
+    let topics = [(1, "u"), (2, "v"), (3, "w")].map(|(broker, name)| cluster.create_topic_on(&[broker], name));
+    topics.iter().for_each(|topic| cluster.append(*topic, 0));
+    let join = protocol::messages::ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "a".into(),
+        subscribed_topic_names: Some(vec!["u".into(), "v".into(), "w".into()]),
+        ..Default::default()
+    };
+    cluster.ids().into_iter().for_each(|id| _ = cluster.ask(id, ApiKey::ShareGroupHeartbeat, 1, &join));
+    cluster.run(1_000);
+    for topic in topics {
+        cluster.append(topic, 1);
+        let mut consumer = cluster.share_consumer("a", topic);
+        assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(1, 1, 1)]);
+    }
+}
+
+#[test]
+fn a_last_delivery_has_its_response_to_itself() {
+    let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=3\n", 3, &[]);
+    (0..2).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "job"));
+    let poll_and_crash = |cluster: &mut Cluster| {
+        let mut consumer = Consumer { partitions: 3, ..cluster.share_consumer("a", topic) };
+        let partitions = cluster.share_fetch(&mut consumer, 9, &[]).partitions;
+        cluster.disconnect(&consumer);
+        cluster.run(100);
+        partitions
+    };
+    assert_eq!([(); 2].map(|()| poll_and_crash(&mut cluster)), [[0, 1], [0, 1]]);
+    cluster.produce_to(1, PartitionKey::new(topic, 2), "new");
+    let polls = [(); 5].map(|()| poll_and_crash(&mut cluster));
+    assert!(polls.contains(&vec![0]) && polls.contains(&vec![1]), "{polls:?}");
+}

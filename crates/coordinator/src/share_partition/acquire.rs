@@ -30,6 +30,8 @@ pub struct AcquireLimits {
     pub is_record_limit: bool,
     /// Once the partition has this many ranges, only its first records are acquired. Their end makes room.
     pub ranges_max: usize,
+    /// The response has records of other partitions, so a record's last delivery has to wait.
+    pub has_company: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,6 +172,13 @@ impl SharePartition {
         self.lock(acquisition, batch, batch, 1);
     }
 
+    /// Whether a record has its response to itself in this delivery.
+    // DIFFERS: Kafka isolates a share group's last delivery of a record only within its partition, so one bad record can make the group
+    // give up on a record of each other partition. In Zwirn, that response has no other record.
+    pub fn is_isolated(&self, delivery_count: i16) -> bool {
+        self.config.delivery_limit > 2 && delivery_count >= self.config.delivery_limit
+    }
+
     /// Acquires the available records of an earlier acquisition's `batch`. Returns whether the acquisition may continue.
     ///
     /// One bad record can crash every consumer that gets it. Records that have used half of their deliveries therefore come
@@ -178,8 +187,7 @@ impl SharePartition {
         let available = self.ranges.within(batch.intersection(readable));
         let available = available.filter(|(_, records)| records.state == RecordState::Available);
         let available: Vec<_> = available.map(|(offsets, records)| (offsets, records.delivery_count)).collect();
-        let limit = self.config.delivery_limit;
-        let throttled_from = ((limit + 1) / 2).max(2);
+        let throttled_from = ((self.config.delivery_limit + 1) / 2).max(2);
         let is_throttled = available.iter().any(|(_, count)| *count >= throttled_from);
         if is_throttled && acquisition.records > 0 {
             return false;
@@ -187,8 +195,8 @@ impl SharePartition {
         let mut records_max =
             if acquisition.limits.is_record_limit { acquisition.limits.max_records } else { i64::MAX };
         for (offsets, count) in available {
-            if limit > 2 && count >= limit - 1 {
-                records_max = 1;
+            if self.is_isolated(count.saturating_add(1)) {
+                records_max = i64::from(!acquisition.limits.has_company);
             } else if count >= throttled_from {
                 let halvings = u32::from((count - throttled_from + 1).unsigned_abs());
                 records_max = records_max.min(batch.len().checked_shr(halvings).unwrap_or(0).max(1));

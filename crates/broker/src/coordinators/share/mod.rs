@@ -16,7 +16,7 @@ use protocol::PartitionKey;
 
 pub(crate) use self::messages::{parse_request as parse_state_request, parse_unload_request};
 pub(crate) use self::offsets::EndOffsetsQuery;
-pub(crate) use self::operations::UnloadQuery;
+pub(crate) use self::operations::{StartQuery, UnloadQuery};
 use super::Coordinators;
 use crate::planted::PlantedRuntimeFaults;
 use crate::quorum::Windows;

@@ -6,14 +6,13 @@ use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest, StateSummary, error_message};
 use coordinator::{LoadGuard, ShareLoad};
-use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
+use protocol::messages::DescribeShareGroupOffsetsResponse;
 use protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
-use protocol::messages::{DescribeShareGroupOffsetsResponse, ListOffsetsResponse};
 use protocol::{NodeId, Offset, PartitionKey};
 
 use super::persister::Caller;
-use crate::coordinators::remote_offsets::end_offset_requests;
+use crate::coordinators::remote_offsets::{end_offset_requests, end_offsets_in};
 use crate::coordinators::{CoordinatorOp, Coordinators};
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
@@ -156,15 +155,7 @@ impl Coordinators {
             Err(Failure::TimedOut) => ErrorCode::RequestTimedOut,
             Err(_) => ErrorCode::NetworkException,
         };
-        let response = response.ok().and_then(|(version, body)| decode_all(body, version).ok());
-        let mut ends = BTreeMap::new();
-        for topic in response.iter().flat_map(|response: &ListOffsetsResponse<'_>| &response.topics) {
-            for partition in &topic.partitions {
-                let code = ErrorCode::from_i16(partition.error_code);
-                let end = if code == ErrorCode::None { Ok(Offset(partition.offset)) } else { Err(code) };
-                ends.extend(world.image.partition_key(&topic.name, partition.partition_index).map(|key| (key, end)));
-            }
-        }
+        let ends = end_offsets_in(response.ok(), world);
         description.set_lags(query.leader, |key| ends.get(&key).copied().unwrap_or(Err(missing)));
         description.left -= 1;
         self.maybe_finish_description(query.description);

@@ -4,17 +4,20 @@
 //! deleted meanwhile. In Zwirn such an operation succeeds only after the leaders have dropped that state.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest};
 use coordinator::{ShareHeartbeat, StateOperation};
+use metadata::config::OffsetReset;
 use protocol::error::ErrorCode;
 use protocol::{NodeId, Offset, PartitionKey};
 
 use super::messages::build_unload_request;
 use super::persister::Caller;
 use crate::coordinators::groups::Waiting;
-use crate::coordinators::{CoordinatorOp, Coordinators};
+use crate::coordinators::remote_offsets::{end_offset_requests, end_offsets_in};
+use crate::coordinators::{CoordinatorOp, Coordinators, offset_reset_of};
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
 use crate::world::World;
@@ -30,6 +33,11 @@ struct RunningOperation {
     left: usize,
 }
 
+/// A request for the end offsets of one leader, at which a group starts.
+pub(crate) struct StartQuery {
+    operation: u64,
+}
+
 /// A request that makes one leader drop the state that an operation has replaced.
 pub(crate) struct UnloadQuery {
     operation: u64,
@@ -39,21 +47,86 @@ pub(crate) struct UnloadQuery {
 #[derive(Default)]
 pub(super) struct Operations {
     id_next: u64,
+    /// These wait for end offsets, each from that many leaders.
+    starting: BTreeMap<u64, (StateOperation, usize)>,
     running: BTreeMap<u64, RunningOperation>,
 }
 
+impl Operations {
+    fn take_id(&mut self) -> u64 {
+        self.id_next += 1;
+        self.id_next - 1
+    }
+}
+
 impl Coordinators {
-    pub(in crate::coordinators) fn on_share_heartbeat(&mut self, reply: ReplyTo, heartbeat: ShareHeartbeat) {
+    pub(in crate::coordinators) fn on_share_heartbeat(
+        &mut self,
+        reply: ReplyTo,
+        heartbeat: ShareHeartbeat,
+        world: &World<'_>,
+    ) {
         self.respond(reply, &heartbeat.response);
         self.share.status.rebalances += u64::from(heartbeat.is_rebalance);
         if let Some(operation) = heartbeat.operation {
+            self.find_start_offsets(operation, world);
+        }
+    }
+
+    // DIFFERS: with `share.auto.offset.reset=latest`, Kafka starts each partition at its end when a fetch first reaches it. A busy worker
+    // fetches from one broker at a time, so the group skips the other brokers' jobs. Zwirn takes the ends before it assigns the partitions.
+    fn find_start_offsets(&mut self, operation: StateOperation, world: &World<'_>) {
+        let is_open =
+            |request: &StateRequest| matches!(request, StateRequest::Initialize { start_offset: Offset::NONE, .. });
+        let is_wanted = offset_reset_of(&operation.group, world) == OffsetReset::Latest;
+        let keys =
+            operation.requests.iter().filter(|(_, request)| is_wanted && is_open(request)).filter_map(|(key, _)| {
+                let partition = world.image.partition(key.topic_id, key.partition)?;
+                partition.has_leader().then_some((partition.leader, *key))
+            });
+        let requests = end_offset_requests(keys, world);
+        if requests.is_empty() {
+            return self.start_operation(operation, None);
+        }
+        let id = self.share.operations.take_id();
+        self.share.operations.starting.insert(id, (operation, requests.len()));
+        for (leader, request) in requests {
+            self.ask_broker(leader, CoordinatorOp::ShareStart(StartQuery { operation: id }), request);
+        }
+    }
+
+    /// `response` is the leader's version and body. A partition without a result starts at its end when its first fetch arrives.
+    pub(in crate::coordinators) fn on_share_start(
+        &mut self,
+        query: &StartQuery,
+        response: Option<(i16, &[u8])>,
+        world: &World<'_>,
+    ) {
+        let Entry::Occupied(mut entry) = self.share.operations.starting.entry(query.operation) else { return };
+        let (operation, left) = entry.get_mut();
+        // A client may change the setting just before it subscribes.
+        let is_wanted = offset_reset_of(&operation.group, world) == OffsetReset::Latest;
+        for (key, end) in end_offsets_in(response.filter(|_| is_wanted), world) {
+            if let (Some(StateRequest::Initialize { start_offset: start @ Offset::NONE, .. }), Ok(end)) =
+                (operation.requests.get_mut(&key), end)
+            {
+                *start = end.max(Offset::NONE);
+            }
+        }
+        *left -= 1;
+        if *left == 0 {
+            let (operation, _) = entry.remove();
             self.start_operation(operation, None);
         }
     }
 
     pub(in crate::coordinators) fn start_operation(&mut self, operation: StateOperation, mut waiting: Option<Waiting>) {
-        let id = self.share.operations.id_next;
-        self.share.operations.id_next += 1;
+        if waiting.is_some() {
+            // A reset or a deletion must not overtake the group's earlier operations, so those stop waiting for end offsets.
+            let earlier = self.share.operations.starting.extract_if(.., |_, (other, _)| other.group == operation.group);
+            Vec::from_iter(earlier).into_iter().for_each(|(_, (earlier, _))| self.start_operation(earlier, None));
+        }
+        let id = self.share.operations.take_id();
         let group: Arc<str> = operation.group.as_str().into();
         let retry_ms = waiting.is_none().then_some(self.groups.share_initialize_retry_ms);
         // The calls of one key take effect in order, so these reads see the state that the operation replaces.
