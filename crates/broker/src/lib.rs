@@ -55,3 +55,4 @@ pub use status::{
     RemoteTraffic, ScrubStatus, ShareCoordinatorStatus, ShareGroupMetrics, SharePartitionStatus, ShareStatus,
     TieredTopicStatus, TieringStatus, TopicOffsets, Waiting,
 };
+pub use validations::VALIDATION_WORKERS;

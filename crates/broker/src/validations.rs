@@ -1,4 +1,4 @@
-//! The produce requests that wait for the worker that validates batches. Clients take turns, one step at a time, and each client's
+//! The produce requests that wait for the workers that validate batches. Clients take turns, each with one step at a time, and each client's
 //! requests run in order. No request is refused for lack of memory, because the producer's next batch would overtake it.
 
 use std::collections::VecDeque;
@@ -6,9 +6,12 @@ use std::collections::VecDeque;
 use crate::client_queues::ClientQueues;
 use crate::effect::{BatchValidation, ConnId};
 use crate::handlers::produce::DeferredProduce;
+use crate::limits::ClientKey;
 
 /// Beyond this number of requests, a client loses those whose connections have closed.
 const ORPHANS_MAX: usize = 64;
+/// The number of workers for requests without a large batch. The others have one worker.
+pub const VALIDATION_WORKERS: usize = 2;
 
 pub(crate) type Validation = (Box<DeferredProduce>, Box<BatchValidation>);
 
@@ -16,7 +19,14 @@ pub(crate) type Validation = (Box<DeferredProduce>, Box<BatchValidation>);
 #[derive(Default)]
 pub(crate) struct Validations {
     waiting: ClientQueues<Validation>,
-    is_running: bool,
+    running: Vec<RunningStep>,
+}
+
+struct RunningStep {
+    client: ClientKey,
+    is_large: bool,
+    /// The request's memory before this step.
+    memory: usize,
 }
 
 impl Validations {
@@ -34,21 +44,28 @@ impl Validations {
         })
     }
 
-    /// Returns the request for the worker's next step, unless a step is running. The request with the most memory
-    /// continues alone while the others hold more than `bytes_max`.
+    /// Returns a request for a free worker. While the others hold more than `bytes_max`, only the request with the most memory
+    /// may begin a further batch.
     pub fn begin_step(&mut self, bytes_max: usize) -> Option<Validation> {
-        let next = self.waiting.first().filter(|_| !self.is_running)?;
-        let held = || self.waiting.iter().map(|(client, queue)| (queue[0].1.memory(), client));
-        let (most, largest) = held().max()?;
-        let others = held().map(|(bytes, _)| bytes).sum::<usize>() - most;
-        self.is_running = true;
-        self.waiting.update(if others > bytes_max { largest } else { next }, VecDeque::pop_front)
+        let firsts = || self.waiting.iter().map(|(client, queue)| (client, &queue[0].1));
+        let running = self.running.iter().map(|step| (step.memory, step.client));
+        let held = Vec::from_iter(firsts().map(|(client, work)| (work.memory(), client)).chain(running));
+        let (most, largest) = *held.iter().max()?;
+        let has_room = held.iter().map(|(bytes, _)| bytes).sum::<usize>() - most <= bytes_max;
+        let (client, work) = firsts().find(|(client, work)| {
+            let busy = self.running.iter().filter(|step| step.is_large == work.is_large()).count();
+            busy < if work.is_large() { 1 } else { VALIDATION_WORKERS }
+                && self.running.iter().all(|step| step.client != *client)
+                && (has_room || *client == largest || work.is_compressing())
+        })?;
+        self.running.push(RunningStep { client, is_large: work.is_large(), memory: work.memory() });
+        self.waiting.update(client, VecDeque::pop_front)
     }
 
     /// Returns the request if it is done. Its client goes behind those that have arrived during the step.
     pub fn end_step(&mut self, validation: Validation) -> Option<Validation> {
-        self.is_running = false;
         let client = validation.0.cx.client_key();
+        self.running.retain(|step| step.client != client);
         self.waiting.end_turn(client);
         if validation.1.is_done() {
             return Some(validation);

@@ -36,7 +36,7 @@ pub const BACKGROUND_NICE: i32 = 5;
 /// Incoming and outgoing logins each have their own threads, so that a slow token endpoint does not block clients'
 /// logins.
 const LOGIN_THREADS: usize = 2;
-/// The next client gets the worker for batches after this time.
+/// The next client gets a worker for batches after this time.
 const VALIDATION_STEP: Duration = Duration::from_millis(20);
 /// A throttled cleaner checks its rate at least this often.
 const THROTTLE_POLL: Duration = Duration::from_millis(100);
@@ -74,6 +74,7 @@ pub struct Workers {
     handshakes: Arc<Queue>,
     pages: Arc<Queue>,
     validations: Arc<Queue>,
+    large_batches: Arc<Queue>,
     patterns: Arc<Queue>,
     cleanings: Arc<Queue>,
     server_logins: Arc<Queue>,
@@ -110,6 +111,7 @@ impl Workers {
             handshakes: queue(),
             pages: queue(),
             validations: queue(),
+            large_batches: queue(),
             patterns: queue(),
             cleanings: queue(),
             server_logins: queue(),
@@ -125,7 +127,10 @@ impl Workers {
             workers.spawn(&workers.handshakes, format!("handshakes-{at}"))?;
         }
         workers.spawn(&workers.pages, "metrics".to_owned())?;
-        workers.spawn(&workers.validations, "validation".to_owned())?;
+        for at in 0..broker::VALIDATION_WORKERS {
+            workers.spawn(&workers.validations, format!("validation-{at}"))?;
+        }
+        workers.spawn(&workers.large_batches, "large-batches".to_owned())?;
         workers.spawn(&workers.patterns, "patterns".to_owned())?;
         workers.want_cleaners(config.log_cleaner_threads.max(0) as usize)?;
         Ok(workers)
@@ -191,7 +196,8 @@ impl Workers {
             Job::Node { job: broker::Job::Remote(..), .. } => &self.pages,
             Job::Node { job: broker::Job::Clean(_), .. } => &self.cleanings,
             Job::Node { job: broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_), .. } => &self.handshakes,
-            Job::Node { job: broker::Job::Validate(_) | broker::Job::EncodeDeadLetters(_), .. } => &self.validations,
+            Job::Node { job: broker::Job::Validate(ref work), .. } if !work.is_large() => &self.validations,
+            Job::Node { job: broker::Job::Validate(_) | broker::Job::EncodeDeadLetters(_), .. } => &self.large_batches,
             Job::Node { job: broker::Job::Match(_), .. } => &self.patterns,
             Job::Node { id, job } => return self.disks.submit(id, job),
             Job::Resolve { .. }

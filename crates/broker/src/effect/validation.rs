@@ -11,6 +11,8 @@ use storage::{OwnedPayload, Payload};
 
 /// A step ends after the batch with which it has done this much work, so that other requests get their turn.
 const STEP_BYTES: usize = 8 << 20;
+/// A batch that needs more work than this is large. It can take a second and 400 MiB, so only one worker handles such batches.
+const LARGE_BYTES: usize = 32 << 20;
 
 /// The result of [`prepare`](protocol::records::prepare).
 pub(crate) type PreparedBatch = Result<Option<Vec<u8>>, Box<ValidationError>>;
@@ -29,6 +31,7 @@ pub struct BatchValidation {
     pending: VecDeque<PendingBatch>,
     /// The batch that the last step has left half compressed.
     current: Option<(PartitionKey, Box<Recompression>)>,
+    is_large: bool,
     pub(crate) prepared: PreparedBatches,
     /// See [`Scratch::set_allowance`].
     pub(crate) allowance: usize,
@@ -47,6 +50,7 @@ impl BatchValidation {
             frame: OwnedPayload::of(frame),
             pending: pending.into(),
             current: None,
+            is_large: false,
             prepared,
             allowance,
             rewritten_bytes: 0,
@@ -66,38 +70,105 @@ impl BatchValidation {
         self.rewritten_bytes + self.current.as_ref().map_or(0, |(_, work)| work.memory())
     }
 
+    /// Whether it has met a large batch.
+    pub fn is_large(&self) -> bool {
+        self.is_large
+    }
+
+    /// Whether the next step only continues a compression, which frees memory.
+    pub(crate) fn is_compressing(&self) -> bool {
+        self.current.is_some()
+    }
+
     /// Makes some progress, and continues while `has_time` returns true. Only a clock can tell how slowly data compresses.
     pub fn step(&mut self, has_time: impl Fn() -> bool) {
-        let (mut scratch, mut scanned) = (Scratch::default(), 0);
-        scratch.set_allowance(self.allowance);
+        let mut scratch = Scratch::default();
+        let mut work_left = if self.is_compressing() { 0 } else { STEP_BYTES };
         loop {
-            if let Some((_, work)) = &mut self.current {
-                if !work.advance()
-                    && let Some((key, work)) = self.current.take()
-                {
-                    self.add_result(key, finish_preparation(*work).map(Some));
+            if let Some((key, mut recompression)) = self.current.take() {
+                match recompression.advance() {
+                    true => self.current = Some((key, recompression)),
+                    false => self.add_result(key, finish_preparation(*recompression).map(Some)),
                 }
-            } else if scanned + (self.allowance - scratch.allowance()) < STEP_BYTES
-                && let Some(PendingBatch { key, place, rules, summary }) = self.pending.pop_front()
+            } else if work_left > 0
+                && let Some(work) = self.begin_batch(&mut scratch)
             {
-                scanned += place.len();
-                match begin_preparation(&self.frame().slice(place), &rules, summary, &mut scratch) {
-                    Ok(Preparation::Recompression(work)) => self.current = Some((key, work)),
-                    Ok(Preparation::Done(corrected)) => self.add_result(key, Ok(corrected)),
-                    Err(error) => self.add_result(key, Err(error)),
-                }
+                work_left = work_left.saturating_sub(work);
             } else {
-                break;
+                return;
             }
             if !has_time() {
-                break;
+                return;
             }
         }
-        self.allowance = scratch.allowance();
+    }
+
+    /// Returns the work that the next batch has taken, or `None` if none is left or the request has to change its worker.
+    fn begin_batch(&mut self, scratch: &mut Scratch) -> Option<usize> {
+        let PendingBatch { key, place, rules, summary } = self.pending.front()?;
+        let (key, len) = (*key, place.len());
+        let allowance = if self.is_large { self.allowance } else { self.allowance.min(LARGE_BYTES) };
+        scratch.set_allowance(allowance);
+        let result = (self.is_large || len <= LARGE_BYTES)
+            .then(|| begin_preparation(&self.frame().slice(place.clone()), rules, *summary, scratch))
+            .filter(|_| scratch.allowance() > 0 || allowance == self.allowance);
+        self.is_large |= result.is_none();
+        match result? {
+            Ok(Preparation::Recompression(recompression)) => self.current = Some((key, recompression)),
+            Ok(Preparation::Done(corrected)) => self.add_result(key, Ok(corrected)),
+            Err(error) => self.add_result(key, Err(error)),
+        }
+        self.pending.pop_front();
+        let spent = allowance - scratch.allowance();
+        self.allowance -= spent;
+        Some(len + spent)
     }
 
     fn add_result(&mut self, key: PartitionKey, result: Result<Option<Vec<u8>>, ValidationError>) {
         self.rewritten_bytes += result.iter().flatten().map(Vec::len).sum::<usize>();
         self.prepared.insert(key, result.map_err(Box::new));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::records::{Batch, BatchBuilder, BatchSpec, Compression};
+    use protocol::wire::Uuid;
+
+    use super::*;
+
+    /// Returns whether it is large after each of its shortest steps, and the codec of the result.
+    fn steps(value_bytes: usize) -> (Vec<bool>, Compression) {
+        let mut builder = BatchBuilder::new(BatchSpec { compression: Compression::Zstd, ..Default::default() });
+        builder.append(0, None, Some(&vec![0; value_bytes]), &[]);
+        let (bytes, key) = (builder.build(), PartitionKey::new(Uuid::ZERO, 0));
+        let rules = Rules {
+            produce_version: 12,
+            message_bytes_max: 1 << 20,
+            decompressed_bytes_max: usize::MAX,
+            compacted: false,
+            create_time: false,
+            timestamp_before_max_ms: 0,
+            timestamp_after_max_ms: 0,
+            now_ms: 0,
+            compression: Some(Compression::Snappy),
+            level: None,
+        };
+        let pending = vec![PendingBatch { key, place: 0..bytes.len(), rules, summary: None }];
+        let (mut work, mut steps) =
+            (BatchValidation::new((&bytes).into(), pending, BTreeMap::new(), 1 << 30), Vec::new());
+        while !work.is_done() {
+            work.step(|| false);
+            steps.push(work.is_large());
+            assert!(!work.is_compressing() || work.memory() > value_bytes);
+        }
+        let batch = work.prepared.remove(&key).expect("a result").expect("valid").expect("rewritten");
+        (steps, Batch::parse(&batch).and_then(|batch| batch.header.compression()).expect("a batch"))
+    }
+
+    #[test]
+    fn a_compression_continues_in_later_steps_and_a_large_batch_changes_its_worker() {
+        assert_eq!(steps(150_000), (vec![false; 4], Compression::Snappy));
+        assert_eq!(steps((9 << 20) - 100), (vec![true; 146], Compression::Snappy));
     }
 }

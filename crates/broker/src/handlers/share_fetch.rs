@@ -155,7 +155,6 @@ fn acquire_limits(request: &ShareFetchRequest<'_>) -> AcquireLimits {
         batch_size: request.batch_size.into(),
         is_record_limit: request.share_acquire_mode == RECORD_LIMIT_MODE,
         ranges_max: usize::MAX,
-        has_company: false,
     }
 }
 

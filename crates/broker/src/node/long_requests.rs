@@ -122,21 +122,22 @@ impl Node {
         for (dropped, _) in self.validations.add((request, work), |conn| self.gateway.is_open(conn)) {
             self.reply(dropped.cx.reply, Reply::Nothing);
         }
-        self.begin_validation_step(now);
+        self.begin_validation_steps(now);
     }
 
-    fn begin_validation_step(&mut self, now: Now) {
+    fn begin_validation_steps(&mut self, now: Now) {
         let bytes_max = MemoryBudget::of(&self.config).rewritten_bytes_max();
-        let Some((request, mut work)) = self.validations.begin_step(bytes_max / 4) else { return };
-        if work.rewritten_bytes > bytes_max {
-            work.allowance = 0;
+        while let Some((request, mut work)) = self.validations.begin_step(bytes_max / 4) {
+            if work.rewritten_bytes > bytes_max {
+                work.allowance = 0;
+            }
+            self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);
         }
-        self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);
     }
 
     pub(super) fn on_validation_step(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
         let done = self.validations.end_step((request, work));
-        self.begin_validation_step(now);
+        self.begin_validation_steps(now);
         let Some((request, mut work)) = done else { return };
         let DeferredProduce { cx, body_at, verified } = *request;
         if work.allowance == 0 {

@@ -209,7 +209,7 @@ fn a_list_that_is_never_decoded_as_a_whole_gets_each_result_in_order() {
 #[test]
 fn a_worker_validates_expanding_batches_and_the_next_request_stays_behind_them() {
     let (mut cluster, topic) = small_node();
-    let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(1), zeros(9), zeros(101), zeros(9)]));
+    let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(1), zeros(9), zeros(101), zeros(40)]));
     cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(0), zeros(0)]));
     cluster.run(100);
     let results = cluster.answers.remove(&conn).unwrap().into_iter().flat_map(|response| {

@@ -88,13 +88,7 @@ impl Scenario {
     fn fetch(&mut self, id: &str, max_records: i64) -> Vec<(i64, i64, i16)> {
         self.acquire(
             id,
-            AcquireLimits {
-                max_records,
-                batch_size: max_records,
-                is_record_limit: false,
-                ranges_max: usize::MAX,
-                has_company: false,
-            },
+            AcquireLimits { max_records, batch_size: max_records, is_record_limit: false, ranges_max: usize::MAX },
         )
     }
 
@@ -115,13 +109,7 @@ impl Scenario {
 #[test]
 fn the_modes_round_to_batches_or_stop_at_the_limit() {
     let mut s = Scenario::new(CONFIG, &[]);
-    let limits = AcquireLimits {
-        max_records: 35,
-        batch_size: 15,
-        is_record_limit: false,
-        ranges_max: usize::MAX,
-        has_company: false,
-    };
+    let limits = AcquireLimits { max_records: 35, batch_size: 15, is_record_limit: false, ranges_max: usize::MAX };
     assert_eq!(s.acquire("a", limits), [(0, 19, 1), (20, 39, 1)]);
     let strict = AcquireLimits { max_records: 7, is_record_limit: true, ..limits };
     assert_eq!(s.acquire("b", strict), [(40, 46, 1)]);
@@ -222,8 +210,7 @@ fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
         .into_iter()
         .chain((1_000..1_010).map(|at| batch(at, at + 1)))
         .collect();
-    let limits =
-        AcquireLimits { max_records: 1, batch_size: 1, is_record_limit: true, ranges_max: 3, has_company: false };
+    let limits = AcquireLimits { max_records: 1, batch_size: 1, is_record_limit: true, ranges_max: 3 };
     assert_eq!(s.acquire("a", limits), [(1_000, 1_000, 1)]);
     let limits = AcquireLimits { max_records: 5, is_record_limit: false, ..limits };
     assert_eq!(s.acquire("a", limits), [(1_001, 1_001, 1), (1_002, 1_005, 1)]);
@@ -238,8 +225,7 @@ fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
 fn records_between_aborted_ones_obey_the_limit_on_ranges_and_are_stored_as_one() {
     let mut s = Scenario::new(CONFIG, &[]);
     s.log = (0..60).map(|at| LogBatch { is_aborted: at % 2 == 1, ..batch(at, at + 1) }).collect();
-    let limits =
-        AcquireLimits { max_records: 60, batch_size: 60, is_record_limit: false, ranges_max: 20, has_company: false };
+    let limits = AcquireLimits { max_records: 60, batch_size: 60, is_record_limit: false, ranges_max: 20 };
     assert_eq!((s.acquire("a", limits).len(), s.partition.range_count()), (10, 20));
     let accept = |at: i64| Transition {
         offsets: range(2 * at, 2 * at + 1),
@@ -349,7 +335,6 @@ impl Model {
             max_records: self.rng.i64(1..20),
             batch_size: self.rng.i64(0..20),
             is_record_limit: self.rng.bool(),
-            has_company: false,
         };
         let acquired = self.partition.acquire(&member(&id.to_string()), limits, &self.log, self.now_ms);
         assert!(
