@@ -5,16 +5,27 @@ use std::collections::BTreeMap;
 use protocol::LeaderEpoch;
 use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
+use protocol::messages::list_offsets_request::ListOffsetsTopic;
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use replication::{Isolation, TimestampQuery};
-use security::acl::{Operation, ResourceType};
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use storage::{ReadAnswer, TimestampOffset};
 
 use super::{Call, Handled};
 use crate::gateway::Reply;
 use crate::replicas::{ReadResults, Replicas};
 use crate::request_holds::RequestHolds;
+
+// DIFFERS: Kafka requires DESCRIBE on the topic for every ListOffsets request, also from a coordinator that computes a group's lag.
+// Zwirn accepts CLUSTER_ACTION too, which already allows fetching every record.
+fn take_denied<'a>(call: &Call<'_>, request: &mut ListOffsetsRequest<'a>) -> Vec<ListOffsetsTopic<'a>> {
+    let rights = call.rights();
+    match rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
+        true => Vec::new(),
+        false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.name),
+    }
+}
 
 /// `searched` has the results of the searches by timestamp, once workers have run them.
 pub(crate) fn handle(
@@ -25,7 +36,7 @@ pub(crate) fn handle(
     holds: &mut RequestHolds,
 ) -> Handled {
     let mut request: ListOffsetsRequest<'_> = call.decode(body)?;
-    let denied = call.rights().take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.name);
+    let denied = take_denied(call, &mut request);
     let named = request.topics.iter().map(|t| (&*t.name, t.partitions.iter().map(|p| p.partition_index)));
     if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
         return Ok(Reply::Later);

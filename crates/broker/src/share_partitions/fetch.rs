@@ -330,11 +330,13 @@ impl SharePartitions {
         self.visits += self.session_count / 8;
         let (mut read_ahead_left, mut allowance, mut renewed_end) = (max_bytes, Allowance::of(&fetch.session), 0);
         for (position, (_, index)) in ready.iter().enumerate() {
-            if limits.max_records <= 0 {
-                break;
-            }
             let key_at = |index: usize| (fetch.partitions[index].key, fetch.session.group);
             let (key, is_first) = (key_at(*index), limits.max_records == fetch.limits.max_records);
+            if limits.max_records <= 0 {
+                break;
+            } else if !is_first && self.defer_if_isolated(key) {
+                continue;
+            }
             let mut until_ms = None;
             if is_first && position >= renewed_end {
                 let keys = ready[position..].iter().map(|(_, index)| key_at(*index));
@@ -346,13 +348,12 @@ impl SharePartitions {
                 None if self.holds_lease(key, replicas, world) => {}
                 None => continue,
             }
-            let part = &mut fetch.partitions[*index];
             let budget = ByteBudget {
                 bytes: bytes_left / u32::try_from(ready.len() - position).unwrap_or(u32::MAX),
                 first_batch: if is_first { u32::MAX } else { bytes_left },
                 read_ahead: &mut read_ahead_left,
             };
-            (limits.ranges_max, limits.has_company) = (allowance.ranges_max(key, self, world), !is_first);
+            limits.ranges_max = allowance.ranges_max(key, self, world);
             let ranges = self.range_count(key);
             let progress = self.read(key, &fetch.session.member, limits, budget, replicas, world);
             allowance.take_ranges(self.range_count(key).saturating_sub(ranges));
@@ -360,7 +361,7 @@ impl SharePartitions {
                 Ok(ReadProgress::Delivered(delivery)) => {
                     limits.max_records = self.records_left(key, &delivery, limits.max_records);
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
-                    (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
+                    (fetch.partitions[*index].result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
                     self.note_acquisition(key, &fetch.session, is_first);
                 }
                 Ok(ReadProgress::Reading) if is_first => match await_turn(self.read_awaited_until_ms(key, world)) {
@@ -371,11 +372,22 @@ impl SharePartitions {
                     allowance.report("left records out of a share fetch", self, world)
                 }
                 Ok(_) => {}
-                Err(code) => (part.result, attempt) = (Some(Err(code)), Attempt::Done),
+                Err(code) => (fetch.partitions[*index].result, attempt) = (Some(Err(code)), Attempt::Done),
             }
         }
         self.responses.add((max_bytes - bytes_left) as usize, world.now);
         attempt
+    }
+
+    /// Returns whether the partition's next record needs a response of its own. It then has the next turn, or else its last deliveries
+    /// would each wait for all other partitions.
+    fn defer_if_isolated(&mut self, key: CacheKey) -> bool {
+        let Some(cached) = self.partitions.get_mut(&key) else { return false };
+        let is_isolated = cached.state_mut().is_some_and(|state| state.is_next_isolated());
+        if is_isolated {
+            cached.turn = 0;
+        }
+        is_isolated
     }
 
     /// The number of records that other partitions may add to a response after this delivery.

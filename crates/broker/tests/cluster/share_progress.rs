@@ -315,7 +315,12 @@ fn the_default_size_retention_does_not_delete_the_share_state() {
 
 #[test]
 fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fetch() {
-    let (mut cluster, _) = queue(3, 0, &[]);
+    let (mut cluster, _) = queue_with(
+        3,
+        "share.coordinator.state.topic.replication.factor=1\noffsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n",
+        1,
+        &[],
+    );
     let topics = [(1, "u"), (2, "v"), (3, "w")].map(|(broker, name)| cluster.create_topic_on(&[broker], name));
     topics.iter().for_each(|topic| cluster.append(*topic, 0));
     let join = protocol::messages::ShareGroupHeartbeatRequest {
@@ -324,9 +329,14 @@ fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fe
         subscribed_topic_names: Some(vec!["u".into(), "v".into(), "w".into()]),
         ..Default::default()
     };
-    cluster.ids().into_iter().for_each(|id| _ = cluster.ask(id, ApiKey::ShareGroupHeartbeat, 1, &join));
-    cluster.run(1_000);
-    for topic in topics {
+    let ids = cluster.node(1).expect("it runs").image().topic_ids.clone();
+    let homes = ["__consumer_offsets", "__share_group_state"].map(|name| cluster.leader(ids[name]));
+    // A leader that does not answer delays the other partitions only briefly.
+    let frozen = (1..=3).find(|id| !homes.contains(id)).expect("a third broker");
+    cluster.paused.insert(frozen);
+    cluster.send(homes[0], ApiKey::ShareGroupHeartbeat, 1, &join);
+    cluster.run(2_500);
+    for (_, topic) in (1..).zip(topics).filter(|(broker, _)| *broker != frozen) {
         cluster.append(topic, 1);
         let mut consumer = cluster.share_consumer("a", topic);
         assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(1, 1, 1)]);
@@ -334,18 +344,20 @@ fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fe
 }
 
 #[test]
-fn a_last_delivery_has_its_response_to_itself() {
-    let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=3\n", 3, &[]);
-    (0..2).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "job"));
-    let poll_and_crash = |cluster: &mut Cluster| {
-        let mut consumer = Consumer { partitions: 3, ..cluster.share_consumer("a", topic) };
-        let partitions = cluster.share_fetch(&mut consumer, 9, &[]).partitions;
+fn last_deliveries_are_alone_and_alternate_with_the_responses_of_busy_partitions() {
+    let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=3\n", 6, &[]);
+    (0..3).for_each(|offset| cluster.append(topic, offset));
+    for _ in 0..2 {
+        let mut consumer = cluster.share_consumer("a", topic);
+        assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).partitions, [0]);
         cluster.disconnect(&consumer);
         cluster.run(100);
-        partitions
-    };
-    assert_eq!([(); 2].map(|()| poll_and_crash(&mut cluster)), [[0, 1], [0, 1]]);
-    cluster.produce_to(1, PartitionKey::new(topic, 2), "new");
-    let polls = [(); 5].map(|()| poll_and_crash(&mut cluster));
-    assert!(polls.contains(&vec![0]) && polls.contains(&vec![1]), "{polls:?}");
+    }
+    let mut consumer = Consumer { partitions: 6, ..cluster.share_consumer("b", topic) };
+    let polls = [(); 6].map(|()| {
+        (1..6).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "new"));
+        cluster.share_fetch(&mut consumer, 99, &[]).partitions
+    });
+    let with_last_deliveries = Vec::from_iter(polls.iter().filter(|poll| poll.contains(&0)));
+    assert_eq!(with_last_deliveries, [&[0]; 3], "{polls:?}");
 }

@@ -30,8 +30,6 @@ pub struct AcquireLimits {
     pub is_record_limit: bool,
     /// Once the partition has this many ranges, only its first records are acquired. Their end makes room.
     pub ranges_max: usize,
-    /// The response has records of other partitions, so a record's last delivery has to wait.
-    pub has_company: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,6 +177,12 @@ impl SharePartition {
         self.config.delivery_limit > 2 && delivery_count >= self.config.delivery_limit
     }
 
+    /// Whether the next acquisition is such a delivery.
+    pub fn is_next_isolated(&self) -> bool {
+        let next = self.ranges.first_available().and_then(|at| self.ranges.within(OffsetRange::new(at, at + 1)).next());
+        next.is_some_and(|(_, records)| self.is_isolated(records.delivery_count.saturating_add(1)))
+    }
+
     /// Acquires the available records of an earlier acquisition's `batch`. Returns whether the acquisition may continue.
     ///
     /// One bad record can crash every consumer that gets it. Records that have used half of their deliveries therefore come
@@ -196,7 +200,7 @@ impl SharePartition {
             if acquisition.limits.is_record_limit { acquisition.limits.max_records } else { i64::MAX };
         for (offsets, count) in available {
             if self.is_isolated(count.saturating_add(1)) {
-                records_max = i64::from(!acquisition.limits.has_company);
+                records_max = 1;
             } else if count >= throttled_from {
                 let halvings = u32::from((count - throttled_from + 1).unsigned_abs());
                 records_max = records_max.min(batch.len().checked_shr(halvings).unwrap_or(0).max(1));

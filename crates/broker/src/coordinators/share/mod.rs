@@ -49,7 +49,10 @@ impl Share {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        if self.is_used { self.service.runtime.next_deadline().min(self.persister.next_deadline()) } else { i64::MAX }
+        if !self.is_used {
+            return i64::MAX;
+        }
+        self.service.runtime.next_deadline().min(self.persister.next_deadline()).min(self.operations.next_deadline())
     }
 
     pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
@@ -71,7 +74,11 @@ impl Coordinators {
     /// Returns whether it did any work.
     #[inline]
     pub(super) fn drive_share(&mut self, replicas: &mut Replicas, world: &World<'_>) -> bool {
-        self.share.is_used && (self.drive_state_service(replicas, world) | self.drive_persister(world))
+        if !self.share.is_used {
+            return false;
+        }
+        self.expire_start_queries(world.now.mono_ms);
+        self.drive_state_service(replicas, world) | self.drive_persister(world)
     }
 
     pub(super) fn on_share_topics_changed(&mut self, delta: &MetadataDelta, world: &World<'_>) {

@@ -24,6 +24,15 @@ use crate::world::World;
 
 /// An operation waits at most this long for the offsets that `zwirn why` records.
 const OLD_OFFSET_RETRY_MS: i64 = 5_000;
+/// A new group waits at most this long for the leaders' end offsets, so that a frozen one does not delay its other partitions.
+const END_OFFSETS_WAIT_MS: i64 = 2_000;
+
+struct StartingOperation {
+    operation: StateOperation,
+    /// The number of leaders that have not answered.
+    left: usize,
+    deadline_ms: i64,
+}
 
 struct RunningOperation {
     operation: StateOperation,
@@ -47,12 +56,16 @@ pub(crate) struct UnloadQuery {
 #[derive(Default)]
 pub(super) struct Operations {
     id_next: u64,
-    /// These wait for end offsets, each from that many leaders.
-    starting: BTreeMap<u64, (StateOperation, usize)>,
+    /// These wait for end offsets. Their deadlines rise with their ids.
+    starting: BTreeMap<u64, StartingOperation>,
     running: BTreeMap<u64, RunningOperation>,
 }
 
 impl Operations {
+    pub fn next_deadline(&self) -> i64 {
+        self.starting.values().next().map_or(i64::MAX, |starting| starting.deadline_ms)
+    }
+
     fn take_id(&mut self) -> u64 {
         self.id_next += 1;
         self.id_next - 1
@@ -89,7 +102,9 @@ impl Coordinators {
             return self.start_operation(operation, None);
         }
         let id = self.share.operations.take_id();
-        self.share.operations.starting.insert(id, (operation, requests.len()));
+        let deadline_ms = world.now.mono_ms + END_OFFSETS_WAIT_MS;
+        self.share.operations.starting.insert(id, StartingOperation { operation, left: requests.len(), deadline_ms });
+        self.share.is_used = true;
         for (leader, request) in requests {
             self.ask_broker(leader, CoordinatorOp::ShareStart(StartQuery { operation: id }), request);
         }
@@ -103,7 +118,7 @@ impl Coordinators {
         world: &World<'_>,
     ) {
         let Entry::Occupied(mut entry) = self.share.operations.starting.entry(query.operation) else { return };
-        let (operation, left) = entry.get_mut();
+        let StartingOperation { operation, left, .. } = entry.get_mut();
         // A client may change the setting just before it subscribes.
         let is_wanted = offset_reset_of(&operation.group, world) == OffsetReset::Latest;
         for (key, end) in end_offsets_in(response.filter(|_| is_wanted), world) {
@@ -115,16 +130,26 @@ impl Coordinators {
         }
         *left -= 1;
         if *left == 0 {
-            let (operation, _) = entry.remove();
+            let operation = entry.remove().operation;
             self.start_operation(operation, None);
         }
     }
 
+    pub(super) fn expire_start_queries(&mut self, now_ms: i64) {
+        if self.share.operations.next_deadline() <= now_ms {
+            self.stop_waiting_for_ends(|starting| starting.deadline_ms <= now_ms);
+        }
+    }
+
+    fn stop_waiting_for_ends(&mut self, is_due: impl Fn(&StartingOperation) -> bool) {
+        let due = Vec::from_iter(self.share.operations.starting.extract_if(.., |_, starting| is_due(starting)));
+        due.into_iter().for_each(|(_, starting)| self.start_operation(starting.operation, None));
+    }
+
     pub(in crate::coordinators) fn start_operation(&mut self, operation: StateOperation, mut waiting: Option<Waiting>) {
         if waiting.is_some() {
-            // A reset or a deletion must not overtake the group's earlier operations, so those stop waiting for end offsets.
-            let earlier = self.share.operations.starting.extract_if(.., |_, (other, _)| other.group == operation.group);
-            Vec::from_iter(earlier).into_iter().for_each(|(_, (earlier, _))| self.start_operation(earlier, None));
+            // A reset or a deletion must not overtake the group's earlier operations.
+            self.stop_waiting_for_ends(|earlier| earlier.operation.group == operation.group);
         }
         let id = self.share.operations.take_id();
         let group: Arc<str> = operation.group.as_str().into();
