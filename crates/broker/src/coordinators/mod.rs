@@ -59,6 +59,7 @@ pub(crate) use memory::Growth;
 pub(crate) use monitoring::{group_counts, monitored_groups};
 pub(crate) use offset_changes::OffsetChange;
 pub(crate) use outcome::Outcome;
+pub(crate) use remote_offsets::COORDINATOR_TAG;
 pub(crate) use runtime::EndMarker;
 pub(crate) use share::{parse_state_request, parse_unload_request};
 pub(crate) use too_early::{PREREQUISITE_WAIT_MS, Prerequisite};

@@ -10,6 +10,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 use protocol::{NodeId, Offset, PartitionKey};
 
 use super::Coordinators;
@@ -24,6 +25,8 @@ const PERIOD_MS: i64 = 5_000;
 /// No more partitions than this are tracked. More series would also burden Prometheus.
 const PARTITIONS_MAX: usize = 10_000;
 const CONSUMER: i32 = -1;
+/// It marks a ListOffsets request that a coordinator sends with the rights of a node.
+pub(crate) const COORDINATOR_TAG: u32 = chronicle::TAG + 21;
 
 /// Invariant: `ends` has only partitions of the latest poll.
 #[derive(Default)]
@@ -103,7 +106,10 @@ pub(super) fn end_offset_requests(
             }),
         }
     }
-    let request = |topics| Outgoing::new(ListOffsetsRequest { replica_id: CONSUMER, topics, ..Default::default() });
+    let request = |topics| {
+        let unknown_tags = UnknownTags::one(COORDINATOR_TAG, &[]);
+        Outgoing::new(ListOffsetsRequest { replica_id: CONSUMER, topics, unknown_tags, ..Default::default() })
+    };
     by_leader.into_iter().map(|(leader, topics)| (leader, request(topics))).collect()
 }
 

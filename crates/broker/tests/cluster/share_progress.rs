@@ -334,7 +334,7 @@ fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fe
     // A leader that does not answer delays the other partitions only briefly.
     let frozen = (1..=3).find(|id| !homes.contains(id)).expect("a third broker");
     cluster.paused.insert(frozen);
-    cluster.send(homes[0], ApiKey::ShareGroupHeartbeat, 1, &join);
+    cluster.ask(homes[0], ApiKey::ShareGroupHeartbeat, 1, &join);
     cluster.run(2_500);
     for (_, topic) in (1..).zip(topics).filter(|(broker, _)| *broker != frozen) {
         cluster.append(topic, 1);
