@@ -45,7 +45,7 @@ pub(super) struct CachedPartition {
     pub lease: Lease,
     /// The high watermark at the first fetch, if the leader knew it.
     latest_at_load: Option<Offset>,
-    /// The id of the latest turn in which it was the first partition of a response, or 1. With 0 it comes before all others.
+    /// The id of the latest turn in which it was the first partition of a response, or 0.
     pub turn: u64,
     pub reader: LogReader,
     /// Its ranges that count beyond the memory of every cached partition.
@@ -147,7 +147,7 @@ impl SharePartitions {
             stage: Stage::Reading,
             lease: Lease::default(),
             latest_at_load: offset_of(partition, TimestampQuery::Latest),
-            turn: 1,
+            turn: 0,
             extra_ranges: 0,
             reader: LogReader::new(group.settings.isolation),
             waiters: BTreeSet::new(),

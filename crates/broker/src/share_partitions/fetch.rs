@@ -80,13 +80,21 @@ enum Supply {
 /// The state of a fetch's partitions.
 #[derive(Default)]
 struct Survey {
-    /// The latest turn and the index of each partition that has records.
-    ready: Vec<(u64, usize)>,
+    ready: Vec<ReadyPartition>,
     bytes: u64,
     /// The time at which the latest of the running loads began.
     loading_since_ms: Option<i64>,
     /// The client has to find another leader for one of them.
     has_moved: bool,
+}
+
+/// A partition of the fetch that has records.
+struct ReadyPartition {
+    index: usize,
+    /// Its latest turn.
+    turn: u64,
+    /// Its next record needs a response of its own.
+    is_isolated: bool,
 }
 
 /// The result of an attempt to acquire records.
@@ -100,10 +108,12 @@ enum Attempt {
     Nothing,
 }
 
+/// Last deliveries and ordinary responses alternate, so that neither kind waits for all partitions of the other.
+///
 /// A group whose workers connect for one fetch has no earlier turns. A hash of the request's id varies the order of its partitions.
-fn sort_by_turn(ready: &mut [(u64, usize)], id: RequestId) {
+fn sort_by_turn(ready: &mut [ReadyPartition], was_isolated: bool, id: RequestId) {
     ready.rotate_left((id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % ready.len());
-    ready.sort_by_key(|(turn, _)| *turn);
+    ready.sort_by_key(|part| (part.is_isolated == was_isolated, part.turn));
 }
 
 impl SharePartitions {
@@ -255,9 +265,11 @@ impl SharePartitions {
                     survey.loading_since_ms = survey.loading_since_ms.max(Some(self.partitions[&key].start_since.1));
                 }
                 Ok(Supply::Records(offset)) => {
-                    survey.ready.push((self.partitions[&key].turn, index));
+                    let cached = &self.partitions[&key];
+                    let is_isolated = cached.state().is_some_and(|state| state.is_next_isolated());
+                    survey.ready.push(ReadyPartition { index, turn: cached.turn, is_isolated });
                     let missing = fetch.min_bytes.saturating_sub(survey.bytes);
-                    let count = || self.partitions[&key].reader.readable_bytes(part.key, offset, missing, replicas);
+                    let count = || cached.reader.readable_bytes(part.key, offset, missing, replicas);
                     part.bytes = if missing > 1 { count() } else { 1 };
                     survey.bytes += part.bytes;
                 }
@@ -323,23 +335,21 @@ impl SharePartitions {
         if let Some(attempt) = await_turn(loading_since_ms.map(|since_ms| since_ms + LOAD_WAIT_MS)) {
             return attempt;
         }
-        sort_by_turn(&mut ready, id);
+        sort_by_turn(&mut ready, self.groups[&fetch.session.group].was_isolated, id);
         let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
         self.visits += self.session_count / 8;
         let (mut read_ahead_left, mut allowance, mut renewed_end) = (max_bytes, Allowance::of(&fetch.session), 0);
-        for (position, (_, index)) in ready.iter().enumerate() {
+        for (position, ReadyPartition { index, is_isolated, .. }) in ready.iter().enumerate() {
             let key_at = |index: usize| (fetch.partitions[index].key, fetch.session.group);
             let (key, is_first) = (key_at(*index), limits.max_records == fetch.limits.max_records);
-            if limits.max_records <= 0 {
-                break;
-            } else if !is_first && self.defer_if_isolated(key) {
+            if limits.max_records <= 0 || (*is_isolated && !is_first) {
                 continue;
             }
             let mut until_ms = None;
             if is_first && position >= renewed_end {
-                let keys = ready[position..].iter().map(|(_, index)| key_at(*index));
+                let keys = ready[position..].iter().map(|part| key_at(part.index));
                 (renewed_end, until_ms) = self.renew_leases(keys, limits.max_records, replicas, world);
                 renewed_end += position;
             }
@@ -359,10 +369,11 @@ impl SharePartitions {
             allowance.take_ranges(self.range_count(key).saturating_sub(ranges));
             match progress {
                 Ok(ReadProgress::Delivered(delivery)) => {
-                    limits.max_records = self.records_left(key, &delivery, limits.max_records);
+                    let records = delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
+                    limits.max_records = if *is_isolated { 0 } else { limits.max_records - records };
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
                     (fetch.partitions[*index].result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
-                    self.note_acquisition(key, &fetch.session, is_first);
+                    self.note_acquisition(key, &fetch.session, is_first, *is_isolated);
                 }
                 Ok(ReadProgress::Reading) if is_first => match await_turn(self.read_awaited_until_ms(key, world)) {
                     Some(wait) => return wait,
@@ -379,38 +390,18 @@ impl SharePartitions {
         attempt
     }
 
-    /// Returns whether the partition's next record needs a response of its own. It then has the next turn, or else its last deliveries
-    /// would each wait for all other partitions.
-    fn defer_if_isolated(&mut self, key: CacheKey) -> bool {
-        let Some(cached) = self.partitions.get_mut(&key) else { return false };
-        let is_isolated = cached.state_mut().is_some_and(|state| state.is_next_isolated());
-        if is_isolated {
-            cached.turn = 0;
-        }
-        is_isolated
-    }
-
-    /// The number of records that other partitions may add to a response after this delivery.
-    fn records_left(&self, key: CacheKey, delivery: &Delivery, before: i64) -> i64 {
-        let state = self.partitions.get(&key).and_then(|cached| cached.state());
-        let last = delivery.acquired.last().zip(state);
-        match last.is_some_and(|(range, state)| state.is_isolated(range.delivery_count)) {
-            true => 0,
-            false => before - delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>(),
-        }
-    }
-
     fn read_awaited_until_ms(&self, key: CacheKey, world: &World<'_>) -> Option<i64> {
         let until_ms = self.partitions[&key].reader.awaited_until_ms(world.now.mono_ms);
         until_ms.filter(|_| !self.planted.pass_over_cold_partitions.is_on())
     }
 
     /// The first partition of a response has had its turn.
-    fn note_acquisition(&mut self, key: CacheKey, session: &SessionRef, is_first: bool) {
+    fn note_acquisition(&mut self, key: CacheKey, session: &SessionRef, is_first: bool, is_isolated: bool) {
         self.session_mut(session).into_iter().for_each(|it| _ = it.acquired_from.insert(key.0));
         if is_first {
             let turn = self.next_id();
             self.partitions.entry(key).and_modify(|cached| cached.turn = turn);
+            self.groups.entry(key.1).and_modify(|group| group.was_isolated = is_isolated);
         }
     }
 

@@ -33,6 +33,8 @@ pub(super) struct Group {
     pub failure_bytes: usize,
     /// Whether the ACLs let its dead letters have copies of a topic's records. This caches a search through all principals.
     pub copy_verdicts: BTreeMap<Uuid, bool>,
+    /// Its latest response with records was a last delivery, which has its response to itself.
+    pub was_isolated: bool,
 }
 
 pub(super) struct Session {
@@ -117,6 +119,7 @@ impl SharePartitions {
                 extra_ranges: 0,
                 failure_bytes: 0,
                 copy_verdicts: BTreeMap::new(),
+                was_isolated: false,
             }
         });
         let (member, acquired_from) =

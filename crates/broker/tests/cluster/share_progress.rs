@@ -346,18 +346,16 @@ fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fe
 #[test]
 fn last_deliveries_are_alone_and_alternate_with_the_responses_of_busy_partitions() {
     let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=3\n", 6, &[]);
-    (0..3).for_each(|offset| cluster.append(topic, offset));
+    (0..3).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "fails"));
     for _ in 0..2 {
-        let mut consumer = cluster.share_consumer("a", topic);
-        assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).partitions, [0]);
+        let mut consumer = Consumer { partitions: 3, ..cluster.share_consumer("a", topic) };
+        assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).partitions, [0, 1, 2]);
         cluster.disconnect(&consumer);
         cluster.run(100);
     }
+    (0..30).for_each(|job| _ = cluster.produce_to(1, PartitionKey::new(topic, 3 + job % 3), "backlog"));
     let mut consumer = Consumer { partitions: 6, ..cluster.share_consumer("b", topic) };
-    let polls = [(); 6].map(|()| {
-        (1..6).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "new"));
-        cluster.share_fetch(&mut consumer, 99, &[]).partitions
-    });
-    let with_last_deliveries = Vec::from_iter(polls.iter().filter(|poll| poll.contains(&0)));
-    assert_eq!(with_last_deliveries, [&[0]; 3], "{polls:?}");
+    let polls = [(); 6].map(|()| cluster.share_fetch(&mut consumer, 2, &[]).partitions);
+    let is_last_delivery = polls.each_ref().map(|poll| matches!(poll[..], [..3]));
+    assert_eq!(is_last_delivery, [true, false, true, false, true, false], "{polls:?}");
 }

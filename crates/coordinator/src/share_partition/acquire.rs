@@ -173,7 +173,7 @@ impl SharePartition {
     /// Whether a record has its response to itself in this delivery.
     // DIFFERS: Kafka isolates a share group's last delivery of a record only within its partition, so one bad record can make the group
     // give up on a record of each other partition. In Zwirn, that response has no other record.
-    pub fn is_isolated(&self, delivery_count: i16) -> bool {
+    fn is_isolated(&self, delivery_count: i16) -> bool {
         self.config.delivery_limit > 2 && delivery_count >= self.config.delivery_limit
     }
 
