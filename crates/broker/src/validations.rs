@@ -1,7 +1,9 @@
 //! The produce requests that wait for the workers that validate batches. Clients take turns, each with one step at a time, and each client's
 //! requests run in order. No request is refused for lack of memory, because the producer's next batch would overtake it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+
+use protocol::PartitionKey;
 
 use crate::client_queues::ClientQueues;
 use crate::effect::{BatchValidation, ConnId};
@@ -12,6 +14,10 @@ use crate::limits::ClientKey;
 const ORPHANS_MAX: usize = 64;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
+/// A client's requests wait this long for a congested log, like a request that has just arrived.
+const CONGESTION_WAIT_MS: i64 = 2_000;
+/// A finished write needs no pause, so those requests look again this often.
+const CONGESTION_POLL_MS: i64 = 5;
 
 pub(crate) type Validation = (Box<DeferredProduce>, Box<BatchValidation>);
 
@@ -20,6 +26,9 @@ pub(crate) type Validation = (Box<DeferredProduce>, Box<BatchValidation>);
 pub(crate) struct Validations {
     waiting: ClientQueues<Validation>,
     running: Vec<RunningStep>,
+    /// Since these times, the clients' first requests have found a congested log.
+    congested_since_ms: BTreeMap<ClientKey, i64>,
+    poll_ms: Option<i64>,
 }
 
 struct RunningStep {
@@ -44,20 +53,43 @@ impl Validations {
         })
     }
 
+    /// The time at which [`Validations::begin_step`] may succeed although no step has ended.
+    pub fn next_deadline(&self) -> i64 {
+        self.poll_ms.unwrap_or(i64::MAX)
+    }
+
     /// Returns a request for a free worker. While the others hold more than `bytes_max`, only the request with the most memory
     /// may begin a further batch.
-    pub fn begin_step(&mut self, bytes_max: usize) -> Option<Validation> {
+    ///
+    /// A request does not begin while one of its logs `is_congested`. A small one can grow to 100 MB, and is appended as soon as it is done.
+    pub fn begin_step(
+        &mut self,
+        bytes_max: usize,
+        is_congested: impl Fn(PartitionKey) -> bool,
+        now_ms: i64,
+    ) -> Option<Validation> {
+        self.poll_ms = None;
+        self.congested_since_ms.retain(|congested, _| self.waiting.iter().any(|(client, _)| client == *congested));
         let firsts = || self.waiting.iter().map(|(client, queue)| (client, &queue[0].1));
         let running = self.running.iter().map(|step| (step.memory, step.client));
         let held = Vec::from_iter(firsts().map(|(client, work)| (work.memory(), client)).chain(running));
         let (most, largest) = *held.iter().max()?;
         let has_room = held.iter().map(|(bytes, _)| bytes).sum::<usize>() - most <= bytes_max;
-        let (client, work) = firsts().find(|(client, work)| {
+        let mut candidates = firsts().filter(|(client, work)| {
             let busy = self.running.iter().filter(|step| step.is_large == work.is_large()).count();
             busy < if work.is_large() { 1 } else { VALIDATION_WORKERS }
                 && self.running.iter().all(|step| step.client != *client)
                 && (has_room || *client == largest || work.is_compressing())
+        });
+        let (client, work) = candidates.find(|(client, work)| {
+            if work.memory() > 0 || !work.partitions().any(&is_congested) {
+                self.congested_since_ms.remove(client);
+                return true;
+            }
+            self.poll_ms = Some(now_ms + CONGESTION_POLL_MS);
+            now_ms - *self.congested_since_ms.entry(*client).or_insert(now_ms) >= CONGESTION_WAIT_MS
         })?;
+        drop(candidates);
         self.running.push(RunningStep { client, is_large: work.is_large(), memory: work.memory() });
         self.waiting.update(client, VecDeque::pop_front)
     }

@@ -70,6 +70,11 @@ impl BatchValidation {
         self.rewritten_bytes + self.current.as_ref().map_or(0, |(_, work)| work.memory())
     }
 
+    /// The partitions of the batches that it has not begun.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionKey> {
+        self.pending.iter().map(|batch| batch.key)
+    }
+
     /// Whether it has met a large batch.
     pub fn is_large(&self) -> bool {
         self.is_large

@@ -125,9 +125,11 @@ impl Node {
         self.begin_validation_steps(now);
     }
 
-    fn begin_validation_steps(&mut self, now: Now) {
+    pub(super) fn begin_validation_steps(&mut self, now: Now) {
         let bytes_max = MemoryBudget::of(&self.config).rewritten_bytes_max();
-        while let Some((request, mut work)) = self.validations.begin_step(bytes_max / 4) {
+        while let Some((request, mut work)) =
+            self.validations.begin_step(bytes_max / 4, |key| self.replicas.is_congested(key), now.mono_ms)
+        {
             if work.rewritten_bytes > bytes_max {
                 work.allowance = 0;
             }
@@ -136,14 +138,15 @@ impl Node {
     }
 
     pub(super) fn on_validation_step(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
-        let done = self.validations.end_step((request, work));
-        self.begin_validation_steps(now);
-        let Some((request, mut work)) = done else { return };
-        let DeferredProduce { cx, body_at, verified } = *request;
-        if work.allowance == 0 {
-            self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);
+        if let Some((request, mut work)) = self.validations.end_step((request, work)) {
+            let DeferredProduce { cx, body_at, verified } = *request;
+            if work.allowance == 0 {
+                self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);
+            }
+            let progress = Progress { verified, prepared: std::mem::take(&mut work.prepared) };
+            self.resume_produce(&cx, work.frame(), body_at, progress, now);
         }
-        let progress = Progress { verified, prepared: std::mem::take(&mut work.prepared) };
-        self.resume_produce(&cx, work.frame(), body_at, progress, now);
+        // The next requests have to see a congestion that this one has caused.
+        self.begin_validation_steps(now);
     }
 }

@@ -396,6 +396,9 @@ impl Node {
             !busy
         });
         self.drive_long_responses(now);
+        if self.validations.next_deadline() <= now.mono_ms {
+            self.begin_validation_steps(now);
+        }
         self.poll_shutdown(now);
         self.poll_writes(now);
         self.poll_backlog(now);
@@ -458,7 +461,8 @@ impl Node {
         at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
         at = at.min(self.health.next_deadline()).min(self.shares.next_deadline());
-        at.min(self.remote_logs.next_deadline()).min(self.long_responses.next_deadline()).min(self.shutdown_deadline())
+        let at = at.min(self.remote_logs.next_deadline()).min(self.long_responses.next_deadline());
+        at.min(self.validations.next_deadline()).min(self.shutdown_deadline())
     }
 
     pub fn take_effects(&self) -> Vec<Effect> {

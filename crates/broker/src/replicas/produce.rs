@@ -23,6 +23,10 @@ impl Replicas {
             && self.table.get(key).is_some_and(|r| r.partition.is_leader() && !r.is_congested())
     }
 
+    pub fn is_congested(&self, key: PartitionKey) -> bool {
+        self.table.get(key).is_some_and(|replica| replica.is_congested())
+    }
+
     /// Returns why a request should wait before its append.
     pub fn hold_reason(&self, key: PartitionKey, world: &World<'_>) -> Option<HoldReason> {
         self.handovers.hold_reason(key, &self.table, world).filter(|_| self.service.is_published())

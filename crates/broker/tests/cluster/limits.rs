@@ -242,6 +242,26 @@ fn clients_take_turns_on_the_worker_and_none_is_refused_for_memory() {
 }
 
 #[test]
+fn requests_that_grow_on_a_worker_wait_for_a_congested_disk() {
+    let (mut cluster, _) = small_node();
+    let topic = cluster.create_topic(1, "plain", 30, 1);
+    cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
+    cluster.hang_disk(1, "/data/plain-0");
+    let connections = [(); 5].map(|()| {
+        cluster.reconnect_from(1);
+        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 5]))
+    });
+    cluster.run(500);
+    cluster.release_disks();
+    cluster.run(500);
+    for conn in connections {
+        let response = cluster.answers.remove(&conn).unwrap().into_iter().next().unwrap();
+        let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
+        assert!(response.responses[0].partition_responses.iter().all(|part| part.error_code == 0), "{response:?}");
+    }
+}
+
+#[test]
 fn searches_by_timestamp_are_answered_in_steps() {
     let (mut cluster, topic) = small_node();
     cluster.ask(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(0); 30]));
