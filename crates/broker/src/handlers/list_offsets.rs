@@ -18,12 +18,12 @@ use crate::gateway::Reply;
 use crate::replicas::{ReadResults, Replicas};
 use crate::request_holds::RequestHolds;
 
-// DIFFERS: Kafka requires DESCRIBE on the topic for every ListOffsets request, also from a coordinator that computes a group's lag.
-// From its own coordinators, Zwirn accepts CLUSTER_ACTION too, which already allows fetching every record.
+// DIFFERS: Kafka requires DESCRIBE on the topic for every ListOffsets request, also from a follower or from a coordinator that computes a
+// group's lag. From those, Zwirn accepts CLUSTER_ACTION too, which already allows fetching every record.
 fn take_denied<'a>(call: &Call<'_>, request: &mut ListOffsetsRequest<'a>) -> Vec<ListOffsetsTopic<'a>> {
     let rights = call.rights();
-    let is_from_coordinator = request.unknown_tags.get(COORDINATOR_TAG).is_some();
-    match is_from_coordinator && rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
+    let is_from_node = request.replica_id >= 0 || request.unknown_tags.get(COORDINATOR_TAG).is_some();
+    match is_from_node && rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
         true => Vec::new(),
         false => rights.take_denied(Operation::Describe, ResourceType::Topic, &mut request.topics, |t| &t.name),
     }

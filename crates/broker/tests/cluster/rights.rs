@@ -143,6 +143,22 @@ fn super_users_guards_the_secrets_in_a_backup_without_an_authorizer() {
 }
 
 #[test]
+fn a_follower_lists_offsets_with_the_rights_of_a_node() {
+    let mut cluster = anonymous();
+    cluster.ask(1, ApiKey::CreateAcls, 3, &closing("t"));
+    let codes = [-1, 2].map(|replica_id| {
+        let partitions = vec![list_offsets_request::ListOffsetsPartition { timestamp: -2, ..Default::default() }];
+        let topics =
+            vec![list_offsets_request::ListOffsetsTopic { name: "t".into(), partitions, ..Default::default() }];
+        let bytes =
+            cluster.ask(1, ApiKey::ListOffsets, 7, &ListOffsetsRequest { replica_id, topics, ..Default::default() });
+        let (_, response) = decode_response::<ListOffsetsRequest<'_>>(&bytes, 7).expect("decodes");
+        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
+    });
+    assert_eq!(codes, [ErrorCode::TopicAuthorizationFailed, ErrorCode::None]);
+}
+
+#[test]
 fn a_stopping_node_denies_no_authorized_request() {
     let mut cluster = unlocked(3);
     let stopping = cluster.active_controller();

@@ -269,6 +269,9 @@ impl Replicas {
         let key = query.key;
         let response: Option<ListOffsetsResponse<'_>> = decode_all(body, version).ok();
         let part = response.as_ref().and_then(|r| r.topics.first()).and_then(|t| t.partitions.first());
+        if part.is_some_and(|part| part.error_code == ErrorCode::TopicAuthorizationFailed as i16) {
+            return self.fetchers.on_offsets_denied(&query, &self.table, &mut self.purgatory, world);
+        }
         let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.partition && p.offset >= 0)
         else {
             return self.on_offsets_failure(key);

@@ -25,6 +25,8 @@ use crate::replicas::{Agenda, LogDirs, Notice, Outcome, PeerRequest, Purgatory, 
 const METADATA_BACKOFF_MS: i64 = 20;
 /// A follower whose disk is behind drops the fetched records and asks again after this time.
 const CONGESTION_BACKOFF_MS: i64 = 50;
+/// Only an operator can end a denial, and each attempt logs a warning.
+const DENIAL_BACKOFF_MS: i64 = 10_000;
 
 /// This field of a partition in a fetch response has the leader's [`storage::Log::compacted_end`].
 pub(in crate::replicas) const COMPACTED_END_TAG: u32 = chronicle::TAG + 15;
@@ -424,6 +426,20 @@ impl Fetchers {
         purgatory.touch(key);
         if table.may_fetch(key) {
             self.resume(leader, key);
+        }
+    }
+
+    pub fn on_offsets_denied(
+        &mut self,
+        query: &OffsetQuery,
+        table: &ReplicaTable,
+        purgatory: &mut Purgatory,
+        world: &World<'_>,
+    ) {
+        self.on_offsets_failure(query.key, table, purgatory);
+        self.back_off(query.leader, query.key, world.now.mono_ms + DENIAL_BACKOFF_MS);
+        if let Some(partition) = table.partition(query.key) {
+            tracing::warn!(topic = %partition.topic, partition = query.key.partition, leader = query.leader.0, "the follower cannot catch up, because its leader denies ListOffsets; grant this broker DESCRIBE on the topic");
         }
     }
 
