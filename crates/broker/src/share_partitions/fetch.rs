@@ -108,11 +108,13 @@ enum Attempt {
     Nothing,
 }
 
-/// Last deliveries and ordinary responses alternate, so that neither kind waits for all partitions of the other.
+/// A member's last deliveries and ordinary responses alternate, so that neither kind waits for all partitions of the other.
 ///
 /// A group whose workers connect for one fetch has no earlier turns. A hash of the request's id varies the order of its partitions.
-fn sort_by_turn(ready: &mut [ReadyPartition], was_isolated: bool, id: RequestId) {
-    ready.rotate_left((id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % ready.len());
+fn sort_by_turn(ready: &mut [ReadyPartition], was_isolated: Option<bool>, id: RequestId) {
+    let hash = id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let was_isolated = was_isolated.unwrap_or(hash >> 63 == 1);
+    ready.rotate_left((hash >> 32) as usize % ready.len());
     ready.sort_by_key(|part| (part.is_isolated == was_isolated, part.turn));
 }
 
@@ -335,7 +337,7 @@ impl SharePartitions {
         if let Some(attempt) = await_turn(loading_since_ms.map(|since_ms| since_ms + LOAD_WAIT_MS)) {
             return attempt;
         }
-        sort_by_turn(&mut ready, self.groups[&fetch.session.group].was_isolated, id);
+        sort_by_turn(&mut ready, self.session(&fetch.session).and_then(|it| it.was_isolated), id);
         let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
@@ -401,7 +403,7 @@ impl SharePartitions {
         if is_first {
             let turn = self.next_id();
             self.partitions.entry(key).and_modify(|cached| cached.turn = turn);
-            self.groups.entry(key.1).and_modify(|group| group.was_isolated = is_isolated);
+            self.session_mut(session).into_iter().for_each(|it| it.was_isolated = Some(is_isolated));
         }
     }
 

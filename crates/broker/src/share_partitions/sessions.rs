@@ -33,8 +33,6 @@ pub(super) struct Group {
     pub failure_bytes: usize,
     /// Whether the ACLs let its dead letters have copies of a topic's records. This caches a search through all principals.
     pub copy_verdicts: BTreeMap<Uuid, bool>,
-    /// Its latest response with records was a last delivery, which has its response to itself.
-    pub was_isolated: bool,
 }
 
 pub(super) struct Session {
@@ -46,6 +44,8 @@ pub(super) struct Session {
     pub partitions: BTreeMap<PartitionKey, bool>,
     /// The member may hold records only in these partitions.
     pub acquired_from: BTreeSet<PartitionKey>,
+    /// Whether its latest response with records was a last delivery, which has its response to itself.
+    pub was_isolated: Option<bool>,
     /// Its pending fetch.
     pub fetch: Option<RequestId>,
 }
@@ -119,7 +119,6 @@ impl SharePartitions {
                 extra_ranges: 0,
                 failure_bytes: 0,
                 copy_verdicts: BTreeMap::new(),
-                was_isolated: false,
             }
         });
         let (member, acquired_from) =
@@ -131,6 +130,7 @@ impl SharePartitions {
             next_epoch: 1,
             partitions: BTreeMap::new(),
             acquired_from,
+            was_isolated: None,
             fetch: None,
         };
         entry.sessions.insert(member.id.clone(), session);

@@ -355,7 +355,21 @@ fn last_deliveries_are_alone_and_alternate_with_the_responses_of_busy_partitions
     }
     (0..30).for_each(|job| _ = cluster.produce_to(1, PartitionKey::new(topic, 3 + job % 3), "backlog"));
     let mut consumer = Consumer { partitions: 6, ..cluster.share_consumer("b", topic) };
-    let polls = [(); 6].map(|()| cluster.share_fetch(&mut consumer, 2, &[]).partitions);
+    // Another member's responses come in between.
+    let other_topic = cluster.create_topic(1, "u", 1, 1);
+    let join = protocol::messages::ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "c".into(),
+        subscribed_topic_names: Some(vec!["u".into()]),
+        ..Default::default()
+    };
+    cluster.ask(1, ApiKey::ShareGroupHeartbeat, 1, &join);
+    cluster.run(100);
+    let mut other = cluster.share_consumer("c", other_topic);
+    let polls = [(); 6].map(|()| {
+        assert_eq!(cluster.poll_after_append(&mut other), [0]);
+        cluster.share_fetch(&mut consumer, 2, &[]).partitions
+    });
     let is_last_delivery = polls.each_ref().map(|poll| matches!(poll[..], [..3]));
-    assert_eq!(is_last_delivery, [true, false, true, false, true, false], "{polls:?}");
+    assert!(is_last_delivery.windows(2).all(|pair| pair[0] != pair[1]), "{polls:?}");
 }
