@@ -111,9 +111,15 @@ impl MemoryBudget {
         (self.0 / 8).min(256 << 20)
     }
 
-    /// The batches of one produce request, after the topics' `compression.type` has been applied.
+    /// The batches of one produce request, after the topics' `compression.type` has been applied. They are appended at once, so they
+    /// must fit into a disk's queue.
     pub(crate) fn rewritten_bytes_max(self) -> usize {
-        self.0 / 8
+        (self.0 / 16).min(64 << 20)
+    }
+
+    /// The rewritten and half compressed batches of all requests on the workers, apart from the largest request.
+    pub(crate) fn validation_bytes(self) -> usize {
+        self.0 / 32
     }
 
     pub(crate) fn response_bytes_max(self) -> usize {

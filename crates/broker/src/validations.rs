@@ -1,7 +1,7 @@
-//! The produce requests that wait for the workers that validate batches. Clients take turns, each with one step at a time, and each client's
-//! requests run in order. No request is refused for lack of memory, because the producer's next batch would overtake it.
+//! The produce requests that wait for the workers that validate batches. Clients take turns, each with one step at a time. A connection
+//! has one request here. No request is refused for lack of memory, because the producer's next batch would overtake it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use protocol::PartitionKey;
 
@@ -14,19 +14,19 @@ use crate::limits::ClientKey;
 const ORPHANS_MAX: usize = 64;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
-/// A client's requests wait this long for a congested log, like a request that has just arrived.
+/// One of a client's requests for a congested log begins after this time.
 const CONGESTION_WAIT_MS: i64 = 2_000;
 /// A finished write needs no pause, so those requests look again this often.
 const CONGESTION_POLL_MS: i64 = 5;
 
 pub(crate) type Validation = (Box<DeferredProduce>, Box<BatchValidation>);
 
-/// Invariant: only a client's first request has begun.
+/// Invariant: only a client's first request holds memory.
 #[derive(Default)]
 pub(crate) struct Validations {
     waiting: ClientQueues<Validation>,
     running: Vec<RunningStep>,
-    /// Since these times, the clients' first requests have found a congested log.
+    /// Since these times, the clients' requests have waited for a congested log.
     congested_since_ms: BTreeMap<ClientKey, i64>,
     poll_ms: Option<i64>,
 }
@@ -60,8 +60,6 @@ impl Validations {
 
     /// Returns a request for a free worker. While the others hold more than `bytes_max`, only the request with the most memory
     /// may begin a further batch.
-    ///
-    /// A request does not begin while one of its logs `is_congested`. A small one can grow to 100 MB, and is appended as soon as it is done.
     pub fn begin_step(
         &mut self,
         bytes_max: usize,
@@ -70,28 +68,49 @@ impl Validations {
     ) -> Option<Validation> {
         self.poll_ms = None;
         self.congested_since_ms.retain(|congested, _| self.waiting.iter().any(|(client, _)| client == *congested));
-        let firsts = || self.waiting.iter().map(|(client, queue)| (client, &queue[0].1));
-        let running = self.running.iter().map(|step| (step.memory, step.client));
-        let held = Vec::from_iter(firsts().map(|(client, work)| (work.memory(), client)).chain(running));
+        let firsts = self.waiting.iter().map(|(client, queue)| (queue[0].1.memory(), client));
+        let held = Vec::from_iter(firsts.chain(self.running.iter().map(|step| (step.memory, step.client))));
         let (most, largest) = *held.iter().max()?;
         let has_room = held.iter().map(|(bytes, _)| bytes).sum::<usize>() - most <= bytes_max;
-        let mut candidates = firsts().filter(|(client, work)| {
-            let busy = self.running.iter().filter(|step| step.is_large == work.is_large()).count();
-            busy < if work.is_large() { 1 } else { VALIDATION_WORKERS }
-                && self.running.iter().all(|step| step.client != *client)
-                && (has_room || *client == largest || work.is_compressing())
-        });
-        let (client, work) = candidates.find(|(client, work)| {
-            if work.memory() > 0 || !work.partitions().any(&is_congested) {
-                self.congested_since_ms.remove(client);
-                return true;
+        for (_, client) in held {
+            if self.running.iter().any(|step| step.client == client) {
+                continue;
             }
-            self.poll_ms = Some(now_ms + CONGESTION_POLL_MS);
-            now_ms - *self.congested_since_ms.entry(*client).or_insert(now_ms) >= CONGESTION_WAIT_MS
-        })?;
-        drop(candidates);
-        self.running.push(RunningStep { client, is_large: work.is_large(), memory: work.memory() });
-        self.waiting.update(client, VecDeque::pop_front)
+            let Some((at, step, is_compressing)) = self.next_of(client, &is_congested, now_ms) else { continue };
+            let busy = self.running.iter().filter(|other| other.is_large == step.is_large).count();
+            let workers = if step.is_large { 1 } else { VALIDATION_WORKERS };
+            if busy < workers && (has_room || client == largest || is_compressing) {
+                if at == 0 {
+                    self.congested_since_ms.remove(&client);
+                }
+                self.running.push(step);
+                return self.waiting.update(client, |queue| queue.remove(at));
+            }
+        }
+        None
+    }
+
+    /// Returns the position of the client's next request, its step, and whether that continues a compression.
+    ///
+    /// A small request can grow to many MB, and is appended as soon as it is done. It therefore does not begin while one of its logs
+    /// is congested. The client's other connections may pass it.
+    fn next_of(
+        &mut self,
+        client: ClientKey,
+        is_congested: &impl Fn(PartitionKey) -> bool,
+        now_ms: i64,
+    ) -> Option<(usize, RunningStep, bool)> {
+        self.waiting.update(client, |queue| {
+            let (at, (_, work)) = queue.iter_mut().enumerate().find_map(|(at, request)| {
+                if request.1.memory() > 0 || !request.1.meets_congestion(is_congested) {
+                    return Some((at, request));
+                }
+                self.poll_ms = Some(now_ms + CONGESTION_POLL_MS);
+                let since_ms = *self.congested_since_ms.entry(client).or_insert(now_ms);
+                (now_ms - since_ms >= CONGESTION_WAIT_MS).then_some((at, request))
+            })?;
+            Some((at, RunningStep { client, is_large: work.is_large(), memory: work.memory() }, work.is_compressing()))
+        })
     }
 
     /// Returns the request if it is done. Its client goes behind those that have arrived during the step.

@@ -15,6 +15,8 @@ use crate::source::Access;
 
 /// A leader refuses appends while its log directory has this many times the queue at which the broker slows producers down.
 const CONGESTION_MAX: u64 = 4;
+/// Coordinators may go further. A refusal makes them reload their state, and producers must not be able to cause that.
+const COORDINATOR_CONGESTION_MAX: u64 = 8;
 /// An append time that is further ahead of the clock shows that the clock was set back.
 const APPEND_TIME_LEAD_MS: i64 = 10_000;
 
@@ -337,7 +339,9 @@ impl Partition {
         if acks_all && self.is_under_min_isr() {
             return Err(AppendRefused::Code(ErrorCode::NotEnoughReplicas));
         }
-        if self.log.has_blocked_writes() || self.log.is_congested(CONGESTION_MAX) {
+        let congestion_max =
+            if matches!(origin, AppendOrigin::Client(_)) { CONGESTION_MAX } else { COORDINATOR_CONGESTION_MAX };
+        if self.log.has_blocked_writes() || self.log.is_congested(congestion_max) {
             return Err(AppendRefused::Code(ErrorCode::KafkaStorageError));
         }
         self.before_append(now);

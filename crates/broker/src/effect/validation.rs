@@ -32,6 +32,8 @@ pub struct BatchValidation {
     /// The batch that the last step has left half compressed.
     current: Option<(PartitionKey, Box<Recompression>)>,
     is_large: bool,
+    /// The partition that was congested at the last check.
+    congested: Option<PartitionKey>,
     pub(crate) prepared: PreparedBatches,
     /// See [`Scratch::set_allowance`].
     pub(crate) allowance: usize,
@@ -51,6 +53,7 @@ impl BatchValidation {
             pending: pending.into(),
             current: None,
             is_large: false,
+            congested: None,
             prepared,
             allowance,
             rewritten_bytes: 0,
@@ -70,9 +73,11 @@ impl BatchValidation {
         self.rewritten_bytes + self.current.as_ref().map_or(0, |(_, work)| work.memory())
     }
 
-    /// The partitions of the batches that it has not begun.
-    pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionKey> {
-        self.pending.iter().map(|batch| batch.key)
+    /// Whether a batch that it has not begun is for such a partition. Repeated calls are cheap while the result is true.
+    pub(crate) fn meets_congestion(&mut self, is_congested: impl Fn(PartitionKey) -> bool) -> bool {
+        let mut keys = self.congested.into_iter().chain(self.pending.iter().map(|batch| batch.key));
+        self.congested = keys.find(|key| is_congested(*key));
+        self.congested.is_some()
     }
 
     /// Whether it has met a large batch.

@@ -126,11 +126,11 @@ impl Node {
     }
 
     pub(super) fn begin_validation_steps(&mut self, now: Now) {
-        let bytes_max = MemoryBudget::of(&self.config).rewritten_bytes_max();
+        let budget = MemoryBudget::of(&self.config);
         while let Some((request, mut work)) =
-            self.validations.begin_step(bytes_max / 4, |key| self.replicas.is_congested(key), now.mono_ms)
+            self.validations.begin_step(budget.validation_bytes(), |key| self.replicas.is_congested(key), now.mono_ms)
         {
-            if work.rewritten_bytes > bytes_max {
+            if work.rewritten_bytes > budget.rewritten_bytes_max() {
                 work.allowance = 0;
             }
             self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);

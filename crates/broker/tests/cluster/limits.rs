@@ -229,7 +229,7 @@ fn clients_take_turns_on_the_worker_and_none_is_refused_for_memory() {
     cluster.run(100);
     let connections = [1, 1, 1, 2, 3].map(|host| {
         cluster.reconnect_from(host);
-        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 5]))
+        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
     });
     cluster.run(1_000);
     let offsets = connections.map(|conn| {
@@ -249,7 +249,7 @@ fn requests_that_grow_on_a_worker_wait_for_a_congested_disk() {
     cluster.hang_disk(1, "/data/plain-0");
     let connections = [(); 5].map(|()| {
         cluster.reconnect_from(1);
-        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 5]))
+        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
     });
     cluster.run(500);
     cluster.release_disks();
@@ -259,6 +259,42 @@ fn requests_that_grow_on_a_worker_wait_for_a_congested_disk() {
         let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
         assert!(response.responses[0].partition_responses.iter().all(|part| part.error_code == 0), "{response:?}");
     }
+}
+
+#[test]
+fn producers_that_fill_a_disks_queue_leave_room_for_coordinators() {
+    let (mut cluster, _) = small_node();
+    let topic = cluster.create_topic(1, "plain", 30, 1);
+    cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
+    cluster.hang_disk(1, "/data/plain-0");
+    let producers = [1, 2, 3, 4, 5, 7].map(|host| {
+        cluster.reconnect_from(host);
+        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
+    });
+    cluster.run(4_500);
+    cluster.reconnect_from(6);
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "a".into(),
+        rebalance_timeout_ms: 9_000,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    let member = cluster.send(1, ApiKey::ConsumerGroupHeartbeat, 1, &join);
+    cluster.run(100);
+    cluster.release_disks();
+    cluster.run(500);
+    let is_refused = |conn| {
+        let (_, response) = decode_response::<ProduceRequest<'_>>(&cluster.answers[conn][0], 13).unwrap();
+        response.responses[0]
+            .partition_responses
+            .iter()
+            .any(|part| part.error_code == ErrorCode::KafkaStorageError as i16)
+    };
+    assert!(producers.iter().any(is_refused), "the queue was full");
+    let (_, joined) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&cluster.answers[&member][0], 1).unwrap();
+    assert_eq!(joined.error_code, 0);
 }
 
 #[test]
