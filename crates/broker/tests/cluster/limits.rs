@@ -246,7 +246,7 @@ fn requests_that_grow_on_a_worker_wait_for_a_congested_disk() {
     let (mut cluster, _) = small_node();
     let topic = cluster.create_topic(1, "plain", 30, 1);
     cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
-    cluster.hang_disk(1, "/data/plain-0");
+    cluster.hang_disk(1, "/data");
     let connections = [(); 5].map(|()| {
         cluster.reconnect_from(1);
         cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
@@ -266,7 +266,7 @@ fn producers_that_fill_a_disks_queue_leave_room_for_coordinators() {
     let (mut cluster, _) = small_node();
     let topic = cluster.create_topic(1, "plain", 30, 1);
     cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
-    cluster.hang_disk(1, "/data/plain-0");
+    cluster.hang_disk(1, "/data");
     let producers = [1, 2, 3, 4, 5, 7].map(|host| {
         cluster.reconnect_from(host);
         cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
