@@ -47,7 +47,9 @@ impl SharePartitions {
             }
             let client = self.partitions.get(&key).map(|cached| cached.client).unwrap_or_default();
             self.outcomes.push(Outcome::CreateDeadLetterTopic(client, name.clone()));
-            return Err(Obstacle::Transient("the controller has not created it".to_owned()));
+            return Err(Obstacle::Transient(
+                "the controller has not created it; with ACLs, the brokers need CREATE on it".to_owned(),
+            ));
         };
         let settings = topic_config(world.image, config, name);
         if !settings.errors_deadletterqueue_group_enable {
