@@ -112,7 +112,7 @@ impl MemoryBudget {
     }
 
     /// The batches of one produce request, after the topics' `compression.type` has been applied. They are appended at once, so they
-    /// must fit into a disk's queue.
+    /// delay the other producers of their disk.
     pub(crate) fn rewritten_bytes_max(self) -> usize {
         (self.0 / 16).min(64 << 20)
     }

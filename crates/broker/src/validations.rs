@@ -1,8 +1,6 @@
 //! The produce requests that wait for the workers that validate batches. Clients take turns, each with one step at a time. A connection
 //! has one request here. No request is refused for lack of memory, because the producer's next batch would overtake it.
 
-use std::collections::BTreeMap;
-
 use protocol::PartitionKey;
 
 use crate::client_queues::ClientQueues;
@@ -14,20 +12,18 @@ use crate::limits::ClientKey;
 const ORPHANS_MAX: usize = 64;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
-/// One of a client's requests for a congested log begins after this time.
+/// The first of a client's requests for a congested log begins after this time. The next one then waits as long.
 const CONGESTION_WAIT_MS: i64 = 2_000;
 /// A finished write needs no pause, so those requests look again this often.
 const CONGESTION_POLL_MS: i64 = 5;
 
 pub(crate) type Validation = (Box<DeferredProduce>, Box<BatchValidation>);
 
-/// Invariant: only a client's first request holds memory.
+/// Invariant: only a client's first request has begun.
 #[derive(Default)]
 pub(crate) struct Validations {
     waiting: ClientQueues<Validation>,
     running: Vec<RunningStep>,
-    /// Since these times, the clients' requests have waited for a congested log.
-    congested_since_ms: BTreeMap<ClientKey, i64>,
     poll_ms: Option<i64>,
 }
 
@@ -67,7 +63,6 @@ impl Validations {
         now_ms: i64,
     ) -> Option<Validation> {
         self.poll_ms = None;
-        self.congested_since_ms.retain(|congested, _| self.waiting.iter().any(|(client, _)| client == *congested));
         let firsts = self.waiting.iter().map(|(client, queue)| (queue[0].1.memory(), client));
         let held = Vec::from_iter(firsts.chain(self.running.iter().map(|step| (step.memory, step.client))));
         let (most, largest) = *held.iter().max()?;
@@ -80,9 +75,6 @@ impl Validations {
             let busy = self.running.iter().filter(|other| other.is_large == step.is_large).count();
             let workers = if step.is_large { 1 } else { VALIDATION_WORKERS };
             if busy < workers && (has_room || client == largest || is_compressing) {
-                if at == 0 {
-                    self.congested_since_ms.remove(&client);
-                }
                 self.running.push(step);
                 return self.waiting.update(client, |queue| queue.remove(at));
             }
@@ -101,14 +93,16 @@ impl Validations {
         now_ms: i64,
     ) -> Option<(usize, RunningStep, bool)> {
         self.waiting.update(client, |queue| {
-            let (at, (_, work)) = queue.iter_mut().enumerate().find_map(|(at, request)| {
-                if request.1.memory() > 0 || !request.1.meets_congestion(is_congested) {
-                    return Some((at, request));
+            let mut is_first = true;
+            let at = queue.iter_mut().position(|(_, work)| {
+                if !work.would_add_to_congestion(is_congested) {
+                    return true;
                 }
                 self.poll_ms = Some(now_ms + CONGESTION_POLL_MS);
-                let since_ms = *self.congested_since_ms.entry(client).or_insert(now_ms);
-                (now_ms - since_ms >= CONGESTION_WAIT_MS).then_some((at, request))
+                std::mem::take(&mut is_first)
+                    && now_ms - *work.waits_since_ms.get_or_insert(now_ms) >= CONGESTION_WAIT_MS
             })?;
+            let work = &queue[at].1;
             Some((at, RunningStep { client, is_large: work.is_large(), memory: work.memory() }, work.is_compressing()))
         })
     }

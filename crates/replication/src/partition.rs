@@ -16,7 +16,9 @@ use crate::source::Access;
 /// A leader refuses appends while its log directory has this many times the queue at which the broker slows producers down.
 const CONGESTION_MAX: u64 = 4;
 /// Coordinators may go further. A refusal makes them reload their state, and producers must not be able to cause that.
-const COORDINATOR_CONGESTION_MAX: u64 = 8;
+const COORDINATOR_CONGESTION_MAX: u64 = 5;
+/// They also get room for the batch that has taken a queue beyond [`CONGESTION_MAX`].
+const LARGEST_BATCH_BYTES: u64 = 100 << 20;
 /// An append time that is further ahead of the clock shows that the clock was set back.
 const APPEND_TIME_LEAD_MS: i64 = 10_000;
 
@@ -339,9 +341,11 @@ impl Partition {
         if acks_all && self.is_under_min_isr() {
             return Err(AppendRefused::Code(ErrorCode::NotEnoughReplicas));
         }
-        let congestion_max =
-            if matches!(origin, AppendOrigin::Client(_)) { CONGESTION_MAX } else { COORDINATOR_CONGESTION_MAX };
-        if self.log.has_blocked_writes() || self.log.is_congested(congestion_max) {
+        let is_full = match origin {
+            AppendOrigin::Client(_) => self.log.is_congested(CONGESTION_MAX),
+            _ => self.log.is_congested_beyond(COORDINATOR_CONGESTION_MAX, LARGEST_BATCH_BYTES),
+        };
+        if self.log.has_blocked_writes() || is_full {
             return Err(AppendRefused::Code(ErrorCode::KafkaStorageError));
         }
         self.before_append(now);

@@ -34,6 +34,9 @@ pub struct BatchValidation {
     is_large: bool,
     /// The partition that was congested at the last check.
     congested: Option<PartitionKey>,
+    /// Since this time it has been the first of its client's requests that wait for a congested log.
+    pub(crate) waits_since_ms: Option<i64>,
+    has_begun: bool,
     pub(crate) prepared: PreparedBatches,
     /// See [`Scratch::set_allowance`].
     pub(crate) allowance: usize,
@@ -54,6 +57,8 @@ impl BatchValidation {
             current: None,
             is_large: false,
             congested: None,
+            waits_since_ms: None,
+            has_begun: false,
             prepared,
             allowance,
             rewritten_bytes: 0,
@@ -73,9 +78,13 @@ impl BatchValidation {
         self.rewritten_bytes + self.current.as_ref().map_or(0, |(_, work)| work.memory())
     }
 
-    /// Whether a batch that it has not begun is for such a partition. Repeated calls are cheap while the result is true.
-    pub(crate) fn meets_congestion(&mut self, is_congested: impl Fn(PartitionKey) -> bool) -> bool {
-        let mut keys = self.congested.into_iter().chain(self.pending.iter().map(|batch| batch.key));
+    /// Whether it has not begun, and may rewrite a batch for a congested log. Repeated calls are cheap while the result is true.
+    pub(crate) fn would_add_to_congestion(&mut self, is_congested: impl Fn(PartitionKey) -> bool) -> bool {
+        if self.has_begun {
+            return false;
+        }
+        let rewritten = self.pending.iter().filter(|batch| batch.rules.compression.is_some());
+        let mut keys = self.congested.into_iter().chain(rewritten.map(|batch| batch.key));
         self.congested = keys.find(|key| is_congested(*key));
         self.congested.is_some()
     }
@@ -92,6 +101,7 @@ impl BatchValidation {
 
     /// Makes some progress, and continues while `has_time` returns true. Only a clock can tell how slowly data compresses.
     pub fn step(&mut self, has_time: impl Fn() -> bool) {
+        self.has_begun = true;
         let mut scratch = Scratch::default();
         let mut work_left = if self.is_compressing() { 0 } else { STEP_BYTES };
         loop {

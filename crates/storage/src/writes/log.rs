@@ -56,12 +56,16 @@ impl Log {
 
     /// Whether the log's or the directory's queue is this many times as long as producers should make it.
     pub fn is_congested(&self, times: u64) -> bool {
+        self.is_congested_beyond(times, 0)
+    }
+
+    /// Does the same, and allows the directory's queue `more_bytes`.
+    #[inline]
+    pub fn is_congested_beyond(&self, times: u64, more_bytes: u64) -> bool {
+        let is_full =
+            |directory: &DirectoryWrites| directory.queued_bytes() > times * directory.congested_bytes + more_bytes;
         self.unwritten.rolls.len() as u64 > times * QUEUED_ROLLS_MAX
-            || self
-                .writes
-                .owner
-                .get()
-                .is_some_and(|(directory, _)| directory.queued_bytes() > times * directory.congested_bytes)
+            || self.writes.owner.get().is_some_and(|(directory, _)| is_full(directory))
     }
 
     /// Whether the files of a new segment, or the end of its predecessor's, are still queued.
