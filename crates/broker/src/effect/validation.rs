@@ -5,7 +5,8 @@ use std::ops::Range;
 
 use protocol::PartitionKey;
 use protocol::records::{
-    BatchSummary, Preparation, Recompression, Rules, Scratch, ValidationError, begin_preparation, finish_preparation,
+    BatchHeader, BatchSummary, Preparation, Recompression, Rules, Scratch, ValidationError, begin_preparation,
+    finish_preparation,
 };
 use storage::{OwnedPayload, Payload};
 
@@ -24,6 +25,13 @@ pub(crate) struct PendingBatch {
     pub place: Range<usize>,
     pub rules: Rules,
     pub summary: Option<BatchSummary>,
+}
+
+impl PendingBatch {
+    fn changes_codec(&self, frame: &[u8]) -> bool {
+        let own = || BatchHeader::parse(&frame[self.place.clone()]).and_then(|header| header.compression());
+        self.rules.compression.is_some_and(|wanted| own().is_ok_and(|own| own != wanted))
+    }
 }
 
 pub struct BatchValidation {
@@ -78,12 +86,13 @@ impl BatchValidation {
         self.rewritten_bytes + self.current.as_ref().map_or(0, |(_, work)| work.memory())
     }
 
-    /// Whether it has not begun, and may rewrite a batch for a congested log. Repeated calls are cheap while the result is true.
+    /// Whether it has not begun, and will rewrite a batch for a congested log. Repeated calls are cheap while the result is true.
     pub(crate) fn would_add_to_congestion(&mut self, is_congested: impl Fn(PartitionKey) -> bool) -> bool {
         if self.has_begun {
             return false;
         }
-        let rewritten = self.pending.iter().filter(|batch| batch.rules.compression.is_some());
+        let frame = self.frame.payload();
+        let rewritten = self.pending.iter().filter(|batch| batch.changes_codec(&frame));
         let mut keys = self.congested.into_iter().chain(rewritten.map(|batch| batch.key));
         self.congested = keys.find(|key| is_congested(*key));
         self.congested.is_some()
@@ -157,8 +166,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether it is large after each of its shortest steps, and the codec of the result.
-    fn steps(value_bytes: usize) -> (Vec<bool>, Compression) {
+    /// Returns the validation of a zstd batch for a topic with this codec.
+    fn validation(value_bytes: usize, codec: Compression) -> BatchValidation {
         let mut builder = BatchBuilder::new(BatchSpec { compression: Compression::Zstd, ..Default::default() });
         builder.append(0, None, Some(&vec![0; value_bytes]), &[]);
         let (bytes, key) = (builder.build(), PartitionKey::new(Uuid::ZERO, 0));
@@ -171,18 +180,22 @@ mod tests {
             timestamp_before_max_ms: 0,
             timestamp_after_max_ms: 0,
             now_ms: 0,
-            compression: Some(Compression::Snappy),
+            compression: Some(codec),
             level: None,
         };
         let pending = vec![PendingBatch { key, place: 0..bytes.len(), rules, summary: None }];
-        let (mut work, mut steps) =
-            (BatchValidation::new((&bytes).into(), pending, BTreeMap::new(), 1 << 30), Vec::new());
+        BatchValidation::new((&bytes).into(), pending, BTreeMap::new(), 1 << 30)
+    }
+
+    /// Returns whether it is large after each of its shortest steps, and the codec of the result.
+    fn steps(value_bytes: usize) -> (Vec<bool>, Compression) {
+        let (mut work, mut steps) = (validation(value_bytes, Compression::Snappy), Vec::new());
         while !work.is_done() {
             work.step(|| false);
             steps.push(work.is_large());
             assert!(!work.is_compressing() || work.memory() > value_bytes);
         }
-        let batch = work.prepared.remove(&key).expect("a result").expect("valid").expect("rewritten");
+        let batch = work.prepared.into_values().next().expect("a result").expect("valid").expect("rewritten");
         (steps, Batch::parse(&batch).and_then(|batch| batch.header.compression()).expect("a batch"))
     }
 
@@ -190,5 +203,14 @@ mod tests {
     fn a_compression_continues_in_later_steps_and_a_large_batch_changes_its_worker() {
         assert_eq!(steps(150_000), (vec![false; 4], Compression::Snappy));
         assert_eq!(steps((9 << 20) - 100), (vec![true; 146], Compression::Snappy));
+    }
+
+    #[test]
+    fn only_a_change_of_the_codec_waits_for_a_congested_log_and_only_before_its_first_step() {
+        assert!(!validation(150_000, Compression::Zstd).would_add_to_congestion(|_| true));
+        let mut work = validation(150_000, Compression::Snappy);
+        assert!(work.would_add_to_congestion(|_| true));
+        work.step(|| false);
+        assert!(!work.would_add_to_congestion(|_| true));
     }
 }
