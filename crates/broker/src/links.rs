@@ -51,6 +51,8 @@ pub enum Purpose {
     Transactions,
     /// Checks of a producer's transaction, which must not queue behind another transaction's markers.
     Verification,
+    /// A group coordinator's requests for end offsets, which must not queue behind markers either.
+    EndOffsets,
     /// Probes of a partition leader, which must not queue behind a fetch.
     Handover,
     /// Fetches of the batches that replace a damaged range.

@@ -40,7 +40,9 @@ pub(crate) fn handle(
     let mut request: ListOffsetsRequest<'_> = call.decode(body)?;
     let denied = take_denied(call, &mut request);
     let named = request.topics.iter().map(|t| (&*t.name, t.partitions.iter().map(|p| p.partition_index)));
-    if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
+    // All groups of a coordinator share one link, so none of their requests waits for a new log.
+    let may_wait = !request.unknown_tags.contains(COORDINATOR_TAG);
+    if may_wait && holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
         return Ok(Reply::Later);
     }
     if searched.is_none() && begin_searches(call, body, &request, replicas) {

@@ -155,6 +155,9 @@ impl Node {
         let purpose = match op {
             CoordinatorOp::ShareState(_) => Purpose::ShareState,
             CoordinatorOp::Verify(_) => Purpose::Verification,
+            CoordinatorOp::EndOffsets | CoordinatorOp::ShareEndOffsets(_) | CoordinatorOp::ShareStart(_) => {
+                Purpose::EndOffsets
+            }
             _ => Purpose::Transactions,
         };
         self.ask_broker(broker, purpose, request, (Pending::Coordinators(op), self.config.request_timeout_ms), now);

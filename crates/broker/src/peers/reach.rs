@@ -179,6 +179,7 @@ fn report_failure(
         }
         Purpose::Transactions
         | Purpose::Verification
+        | Purpose::EndOffsets
         | Purpose::DeadLetters
         | Purpose::Handover
         | Purpose::Probe

@@ -344,6 +344,26 @@ fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fe
 }
 
 #[test]
+fn a_new_group_waits_for_the_log_of_a_new_partition() {
+    let (mut cluster, _) = queue_with(1, "", 1, &[]);
+    cluster.new_logs = Some(Vec::new());
+    let topic = cluster.create_topic(1, "u", 1, 1);
+    let join = protocol::messages::ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "a".into(),
+        subscribed_topic_names: Some(vec!["u".into()]),
+        ..Default::default()
+    };
+    cluster.ask(1, ApiKey::ShareGroupHeartbeat, 1, &join);
+    cluster.run(500);
+    cluster.finish_new_logs();
+    cluster.run(200);
+    cluster.append(topic, 0);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(0, 0, 1)]);
+}
+
+#[test]
 fn last_deliveries_are_alone_and_alternate_with_the_responses_of_busy_partitions() {
     let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=3\n", 6, &[]);
     (0..3).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "fails"));

@@ -77,7 +77,7 @@ impl Coordinators {
         if !self.share.is_used {
             return false;
         }
-        self.expire_start_queries(world.now.mono_ms);
+        self.retry_start_queries(world);
         self.drive_state_service(replicas, world) | self.drive_persister(world)
     }
 

@@ -3,8 +3,8 @@
 //! DIFFERS: Kafka's partition leader keeps a share group's state in memory while any session is open, even if the group is reset or
 //! deleted meanwhile. In Zwirn such an operation succeeds only after the leaders have dropped that state.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest};
@@ -26,11 +26,13 @@ use crate::world::World;
 const OLD_OFFSET_RETRY_MS: i64 = 5_000;
 /// A new group waits at most this long for the leaders' end offsets, so that a frozen one does not delay its other partitions.
 const END_OFFSETS_WAIT_MS: i64 = 2_000;
+/// It asks again this often for the partitions that had no leader, or whose leader was not ready.
+const END_OFFSETS_RETRY_MS: i64 = 50;
 
 struct StartingOperation {
     operation: StateOperation,
-    /// The number of leaders that have not answered.
-    left: usize,
+    /// The leaders that have not answered.
+    asked: BTreeSet<NodeId>,
     deadline_ms: i64,
 }
 
@@ -45,6 +47,7 @@ struct RunningOperation {
 /// A request for the end offsets of one leader, at which a group starts.
 pub(crate) struct StartQuery {
     operation: u64,
+    leader: NodeId,
 }
 
 /// A request that makes one leader drop the state that an operation has replaced.
@@ -56,20 +59,32 @@ pub(crate) struct UnloadQuery {
 #[derive(Default)]
 pub(super) struct Operations {
     id_next: u64,
-    /// These wait for end offsets. Their deadlines rise with their ids.
+    /// These wait for end offsets.
     starting: BTreeMap<u64, StartingOperation>,
+    retry_ms: i64,
     running: BTreeMap<u64, RunningOperation>,
 }
 
 impl Operations {
     pub fn next_deadline(&self) -> i64 {
-        self.starting.values().next().map_or(i64::MAX, |starting| starting.deadline_ms)
+        if self.starting.is_empty() { i64::MAX } else { self.retry_ms }
     }
 
     fn take_id(&mut self) -> u64 {
         self.id_next += 1;
         self.id_next - 1
     }
+}
+
+/// Returns the partitions that have to start at an end offset which is still unknown, with their leaders.
+fn missing_ends<'a>(
+    operation: &'a StateOperation,
+    world: &'a World<'_>,
+) -> impl Iterator<Item = (NodeId, PartitionKey)> + 'a {
+    let is_wanted = offset_reset_of(&operation.group, world) == OffsetReset::Latest;
+    let is_open = |request: &_| matches!(request, StateRequest::Initialize { start_offset: Offset::NONE, .. });
+    let open = operation.requests.iter().filter(move |(_, request)| is_wanted && is_open(request));
+    open.filter_map(|(key, _)| Some((world.image.partition(key.topic_id, key.partition)?.leader, *key)))
 }
 
 impl Coordinators {
@@ -89,24 +104,26 @@ impl Coordinators {
     // DIFFERS: with `share.auto.offset.reset=latest`, Kafka starts each partition at its end when a fetch first reaches it. A busy worker
     // fetches from one broker at a time, so the group skips the other brokers' jobs. Zwirn takes the ends before it assigns the partitions.
     fn find_start_offsets(&mut self, operation: StateOperation, world: &World<'_>) {
-        let is_open =
-            |request: &StateRequest| matches!(request, StateRequest::Initialize { start_offset: Offset::NONE, .. });
-        let is_wanted = offset_reset_of(&operation.group, world) == OffsetReset::Latest;
-        let keys =
-            operation.requests.iter().filter(|(_, request)| is_wanted && is_open(request)).filter_map(|(key, _)| {
-                let partition = world.image.partition(key.topic_id, key.partition)?;
-                partition.has_leader().then_some((partition.leader, *key))
-            });
-        let requests = end_offset_requests(keys, world);
-        if requests.is_empty() {
+        let (id, deadline_ms) = (self.share.operations.take_id(), world.now.mono_ms + END_OFFSETS_WAIT_MS);
+        self.share.operations.starting.insert(id, StartingOperation { operation, asked: BTreeSet::new(), deadline_ms });
+        self.share.is_used = true;
+        self.ask_for_ends(id, world);
+    }
+
+    /// Asks the leaders that have no request yet, or runs the operation if it waits no longer.
+    fn ask_for_ends(&mut self, id: u64, world: &World<'_>) {
+        let Entry::Occupied(mut entry) = self.share.operations.starting.entry(id) else { return };
+        let StartingOperation { operation, asked, deadline_ms } = entry.get_mut();
+        let missing = Vec::from_iter(missing_ends(operation, world));
+        if missing.is_empty() || *deadline_ms <= world.now.mono_ms {
+            let operation = entry.remove().operation;
             return self.start_operation(operation, None);
         }
-        let id = self.share.operations.take_id();
-        let deadline_ms = world.now.mono_ms + END_OFFSETS_WAIT_MS;
-        self.share.operations.starting.insert(id, StartingOperation { operation, left: requests.len(), deadline_ms });
-        self.share.is_used = true;
+        let unasked = missing.into_iter().filter(|(leader, _)| leader.is_known() && !asked.contains(leader));
+        let requests = end_offset_requests(unasked, world);
+        asked.extend(requests.iter().map(|(leader, _)| *leader));
         for (leader, request) in requests {
-            self.ask_broker(leader, CoordinatorOp::ShareStart(StartQuery { operation: id }), request);
+            self.ask_broker(leader, CoordinatorOp::ShareStart(StartQuery { operation: id, leader }), request);
         }
     }
 
@@ -118,7 +135,8 @@ impl Coordinators {
         world: &World<'_>,
     ) {
         let Entry::Occupied(mut entry) = self.share.operations.starting.entry(query.operation) else { return };
-        let StartingOperation { operation, left, .. } = entry.get_mut();
+        let StartingOperation { operation, asked, .. } = entry.get_mut();
+        asked.remove(&query.leader);
         // A client may change the setting just before it subscribes.
         let is_wanted = offset_reset_of(&operation.group, world) == OffsetReset::Latest;
         for (key, end) in end_offsets_in(response.filter(|_| is_wanted), world) {
@@ -128,28 +146,27 @@ impl Coordinators {
                 *start = end.max(Offset::NONE);
             }
         }
-        *left -= 1;
-        if *left == 0 {
+        if missing_ends(operation, world).next().is_none() {
             let operation = entry.remove().operation;
             self.start_operation(operation, None);
         }
     }
 
-    pub(super) fn expire_start_queries(&mut self, now_ms: i64) {
-        if self.share.operations.next_deadline() <= now_ms {
-            self.stop_waiting_for_ends(|starting| starting.deadline_ms <= now_ms);
+    pub(super) fn retry_start_queries(&mut self, world: &World<'_>) {
+        if self.share.operations.next_deadline() <= world.now.mono_ms {
+            self.share.operations.retry_ms = world.now.mono_ms + END_OFFSETS_RETRY_MS;
+            for id in Vec::from_iter(self.share.operations.starting.keys().copied()) {
+                self.ask_for_ends(id, world);
+            }
         }
-    }
-
-    fn stop_waiting_for_ends(&mut self, is_due: impl Fn(&StartingOperation) -> bool) {
-        let due = Vec::from_iter(self.share.operations.starting.extract_if(.., |_, starting| is_due(starting)));
-        due.into_iter().for_each(|(_, starting)| self.start_operation(starting.operation, None));
     }
 
     pub(in crate::coordinators) fn start_operation(&mut self, operation: StateOperation, mut waiting: Option<Waiting>) {
         if waiting.is_some() {
             // A reset or a deletion must not overtake the group's earlier operations.
-            self.stop_waiting_for_ends(|earlier| earlier.operation.group == operation.group);
+            let starting = &mut self.share.operations.starting;
+            let earlier = Vec::from_iter(starting.extract_if(.., |_, other| other.operation.group == operation.group));
+            earlier.into_iter().for_each(|(_, earlier)| self.start_operation(earlier.operation, None));
         }
         let id = self.share.operations.take_id();
         let group: Arc<str> = operation.group.as_str().into();
