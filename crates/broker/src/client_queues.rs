@@ -18,6 +18,10 @@ impl<T> ClientQueues<T> {
         self.0.iter().map(|(client, queue)| (*client, queue))
     }
 
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (ClientKey, &mut [T])> {
+        self.0.iter_mut().map(|(client, queue)| (*client, queue.make_contiguous()))
+    }
+
     /// The client that is next.
     pub fn first(&self) -> Option<ClientKey> {
         self.0.front().map(|(client, _)| *client)

@@ -188,7 +188,7 @@ impl fmt::Display for Limit {
                 return write!(f, "the response does not fit the {} MiB for responses that are being built", mib(max));
             }
             Limit::DecompressedBytes => {
-                return write!(f, "the request's batches take too much to decompress or to compress again");
+                return write!(f, "the request's batches take too much work or memory to decompress or to rewrite");
             }
             Limit::EnvelopeBytes(max) => {
                 let what = "the request and its envelope for the controller";

@@ -26,6 +26,8 @@ use storage::mem::MemDisk;
 use storage::mem::Op;
 use testing::PORT_TAKEN;
 
+#[path = "cluster/batch_workers.rs"]
+mod batch_workers;
 #[path = "cluster/changes.rs"]
 mod changes;
 #[path = "cluster/comparison.rs"]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use protocol::PartitionKey;
+use protocol::error::ErrorCode;
 use protocol::records::{
     BatchHeader, BatchSummary, Preparation, Recompression, Rules, Scratch, ValidationError, begin_preparation,
     finish_preparation,
@@ -42,12 +43,11 @@ pub struct BatchValidation {
     is_large: bool,
     /// The partition that was congested at the last check.
     congested: Option<PartitionKey>,
-    /// Since this time it has been the first of its client's requests that wait for a congested log.
-    pub(crate) waits_since_ms: Option<i64>,
     has_begun: bool,
     pub(crate) prepared: PreparedBatches,
     /// See [`Scratch::set_allowance`].
     pub(crate) allowance: usize,
+    full_allowance: usize,
     /// The bytes of the batches that the steps have rewritten.
     pub(crate) rewritten_bytes: usize,
 }
@@ -65,10 +65,10 @@ impl BatchValidation {
             current: None,
             is_large: false,
             congested: None,
-            waits_since_ms: None,
             has_begun: false,
             prepared,
             allowance,
+            full_allowance: allowance,
             rewritten_bytes: 0,
         }
     }
@@ -84,6 +84,11 @@ impl BatchValidation {
     /// The memory that it holds between two steps, apart from its frame.
     pub(crate) fn memory(&self) -> usize {
         self.rewritten_bytes + self.current.as_ref().map_or(0, |(_, work)| work.memory())
+    }
+
+    /// The bytes by which the rewritten batches exceed the whole request.
+    pub(crate) fn growth(&self) -> usize {
+        self.rewritten_bytes.saturating_sub(self.frame().bytes().len())
     }
 
     /// Whether it has not begun, and will rewrite a batch for a congested log. Repeated calls are cheap while the result is true.
@@ -145,6 +150,10 @@ impl BatchValidation {
         match result? {
             Ok(Preparation::Recompression(recompression)) => self.current = Some((key, recompression)),
             Ok(Preparation::Done(corrected)) => self.add_result(key, Ok(corrected)),
+            // Earlier batches have used a part of the allowance, so this one may fit into the producer's next request.
+            Err(error) if scratch.allowance() == 0 && self.allowance < self.full_allowance => {
+                self.add_result(key, Err(ValidationError { code: ErrorCode::KafkaStorageError, ..error }))
+            }
             Err(error) => self.add_result(key, Err(error)),
         }
         self.pending.pop_front();

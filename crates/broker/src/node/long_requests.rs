@@ -138,7 +138,7 @@ impl Node {
     }
 
     pub(super) fn on_validation_step(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
-        if let Some((request, mut work)) = self.validations.end_step((request, work)) {
+        if let Some((request, mut work)) = self.validations.end_step((request, work), now.mono_ms) {
             let DeferredProduce { cx, body_at, verified } = *request;
             if work.allowance == 0 {
                 self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);

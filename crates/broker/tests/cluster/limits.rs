@@ -128,7 +128,7 @@ fn describing<'a>(names: &[&'a str]) -> DescribeConfigsRequest<'a> {
     }
 }
 
-fn producing(topic_id: Uuid, batches: &[Vec<u8>]) -> ProduceRequest<'_> {
+pub(super) fn producing(topic_id: Uuid, batches: &[Vec<u8>]) -> ProduceRequest<'_> {
     let parts = (0..).zip(batches).map(|(index, batch)| PartitionProduceData {
         index,
         records: Some(Records::Inline(batch.into())),
@@ -138,7 +138,7 @@ fn producing(topic_id: Uuid, batches: &[Vec<u8>]) -> ProduceRequest<'_> {
     ProduceRequest { acks: 1, timeout_ms: 5_000, topic_data: vec![topic], ..Default::default() }
 }
 
-fn zeros(mib: usize) -> Vec<u8> {
+pub(super) fn zeros(mib: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new(BatchSpec { compression: Compression::Zstd, ..Default::default() });
     builder.append(-1, None, Some(&vec![0; mib << 20]), &[]);
     builder.build()
@@ -204,97 +204,6 @@ fn a_list_that_is_never_decoded_as_a_whole_gets_each_result_in_order() {
     let response = cluster.ask(1, ApiKey::DescribeConfigs, 4, &request);
     let (_, response) = decode_response::<DescribeConfigsRequest<'_>>(&response, 4).unwrap();
     assert_eq!(response.results[0].error_code, ErrorCode::InvalidRequest as i16, "one item cannot be sliced");
-}
-
-#[test]
-fn a_worker_validates_expanding_batches_and_the_next_request_stays_behind_them() {
-    let (mut cluster, topic) = small_node();
-    let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(1), zeros(9), zeros(101), zeros(40)]));
-    cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(0), zeros(0)]));
-    cluster.run(100);
-    let results = cluster.answers.remove(&conn).unwrap().into_iter().flat_map(|response| {
-        let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
-        let parts = response.responses[0].partition_responses.iter();
-        parts.map(|part| (ErrorCode::from_i16(part.error_code), part.base_offset)).collect::<Vec<_>>()
-    });
-    let (first, second) = ((ErrorCode::None, 0), (ErrorCode::None, 1));
-    assert_eq!(results.collect::<Vec<_>>(), [first, first, (ErrorCode::MessageTooLarge, -1), first, second, second]);
-}
-
-#[test]
-fn clients_take_turns_on_the_worker_and_none_is_refused_for_memory() {
-    let (mut cluster, _) = small_node();
-    let topic = cluster.create_topic(1, "plain", 30, 1);
-    cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
-    cluster.run(100);
-    let connections = [1, 1, 1, 2, 3].map(|host| {
-        cluster.reconnect_from(host);
-        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
-    });
-    cluster.run(1_000);
-    let offsets = connections.map(|conn| {
-        let response = cluster.answers.remove(&conn).unwrap().into_iter().next().unwrap();
-        let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
-        assert!(response.responses[0].partition_responses.iter().all(|part| part.error_code == 0));
-        response.responses[0].partition_responses[0].base_offset
-    });
-    assert_eq!(offsets[1..3], [3, 4], "the other clients come before the first one's further requests");
-}
-
-#[test]
-fn requests_that_grow_on_a_worker_wait_for_a_congested_disk() {
-    let (mut cluster, _) = small_node();
-    let topic = cluster.create_topic(1, "plain", 30, 1);
-    cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
-    cluster.hang_disk(1, "/data");
-    let connections = [(); 5].map(|()| {
-        cluster.reconnect_from(1);
-        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
-    });
-    cluster.run(500);
-    cluster.release_disks();
-    cluster.run(500);
-    for conn in connections {
-        let response = cluster.answers.remove(&conn).unwrap().into_iter().next().unwrap();
-        let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
-        assert!(response.responses[0].partition_responses.iter().all(|part| part.error_code == 0), "{response:?}");
-    }
-}
-
-#[test]
-fn producers_that_fill_a_disks_queue_leave_room_for_coordinators() {
-    let (mut cluster, _) = small_node();
-    let topic = cluster.create_topic(1, "plain", 30, 1);
-    cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
-    cluster.hang_disk(1, "/data");
-    let producers = [1, 2, 3, 4, 5, 7].map(|host| {
-        cluster.reconnect_from(host);
-        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 4]))
-    });
-    cluster.run(4_500);
-    cluster.reconnect_from(6);
-    let join = ConsumerGroupHeartbeatRequest {
-        group_id: "g".into(),
-        member_id: "a".into(),
-        rebalance_timeout_ms: 9_000,
-        subscribed_topic_names: Some(vec!["t".into()]),
-        topic_partitions: Some(Vec::new()),
-        ..Default::default()
-    };
-    let member = cluster.send(1, ApiKey::ConsumerGroupHeartbeat, 1, &join);
-    cluster.run(100);
-    cluster.release_disks();
-    cluster.run(500);
-    let is_refused = |conn| {
-        let (_, response) = decode_response::<ProduceRequest<'_>>(&cluster.answers[conn][0], 13).unwrap();
-        response.responses[0]
-            .partition_responses
-            .iter()
-            .any(|part| part.error_code == ErrorCode::KafkaStorageError as i16)
-    };
-    assert!(producers.iter().any(is_refused), "the queue was full");
-    let (_, joined) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&cluster.answers[&member][0], 1).unwrap();
-    assert_eq!(joined.error_code, 0);
 }
 
 #[test]

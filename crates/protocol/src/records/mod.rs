@@ -76,7 +76,9 @@ impl fmt::Display for RecordError {
             Self::UnknownCompression(id) => write!(f, "unknown compression codec {id}"),
             Self::Decompression(reason) => write!(f, "record batch does not decompress: {reason}"),
             Self::ExpandsBeyond(max) => write!(f, "record batch decompresses to more than the limit of {max} bytes"),
-            Self::OverAllowance => write!(f, "the request's batches exceed the limit on decompressed bytes"),
+            Self::OverAllowance => {
+                write!(f, "the request's batches exceed the limit on decompressed or rewritten bytes")
+            }
             Self::Malformed(what) => write!(f, "record batch is malformed: {what}"),
         }
     }
