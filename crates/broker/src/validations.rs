@@ -92,10 +92,16 @@ impl PoolLoad {
         self.busy < if step.is_large { 1 } else { VALIDATION_WORKERS }
     }
 
-    /// The largest request always has memory, so one can always finish.
+    /// The largest request always has memory, so one can always finish. The second ordinary worker has room for another of any size.
     fn has_memory(&self, step: &Step, bytes_max: usize) -> bool {
-        let factor = if !step.is_large && step.memory < LIGHT_BYTES { 4 } else { 1 };
-        step.client == self.largest.1 || self.bytes - self.largest.0 <= factor * bytes_max
+        let (largest_bytes, largest) = self.largest;
+        let rest = self.bytes - largest_bytes;
+        match step.memory {
+            _ if step.client == largest => true,
+            _ if step.is_large => rest <= bytes_max,
+            ..LIGHT_BYTES => rest <= 4 * bytes_max,
+            own => rest - own <= bytes_max,
+        }
     }
 }
 
@@ -216,6 +222,6 @@ mod tests {
                 |mib: u8| Step { client: client(mib), is_large: false, memory: usize::from(mib) << 20, begin_ms: 0 };
             [0, 5, 20].map(|mib| load.has_memory(&step(mib), 8 << 20))
         };
-        assert_eq!([8, 9, 33].map(passes), [[true; 3], [true, false, true], [false, false, true]]);
+        assert_eq!([13, 14, 33].map(passes), [[true; 3], [true, false, true], [false, false, true]]);
     }
 }

@@ -1,6 +1,6 @@
 //! Validates the batches of a produce request that would take too long on a network thread.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use protocol::PartitionKey;
@@ -37,7 +37,9 @@ impl PendingBatch {
 
 pub struct BatchValidation {
     frame: OwnedPayload,
-    pending: VecDeque<PendingBatch>,
+    batches: Vec<PendingBatch>,
+    /// The number of those that have begun.
+    position: usize,
     /// The batch that the last step has left half compressed.
     current: Option<(PartitionKey, Box<Recompression>)>,
     is_large: bool,
@@ -55,13 +57,14 @@ pub struct BatchValidation {
 impl BatchValidation {
     pub(crate) fn new(
         frame: Payload<'_>,
-        pending: Vec<PendingBatch>,
+        batches: Vec<PendingBatch>,
         prepared: PreparedBatches,
         allowance: usize,
     ) -> Self {
         BatchValidation {
             frame: OwnedPayload::of(frame),
-            pending: pending.into(),
+            batches,
+            position: 0,
             current: None,
             is_large: false,
             congested: None,
@@ -78,7 +81,7 @@ impl BatchValidation {
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.pending.is_empty() && self.current.is_none()
+        self.position == self.batches.len() && self.current.is_none()
     }
 
     /// The memory that it holds between two steps, apart from its frame.
@@ -97,7 +100,7 @@ impl BatchValidation {
             return false;
         }
         let frame = self.frame.payload();
-        let rewritten = self.pending.iter().filter(|batch| batch.changes_codec(&frame));
+        let rewritten = self.batches.iter().filter(|batch| batch.changes_codec(&frame));
         let mut keys = self.congested.into_iter().chain(rewritten.map(|batch| batch.key));
         self.congested = keys.find(|key| is_congested(*key));
         self.congested.is_some()
@@ -139,15 +142,18 @@ impl BatchValidation {
 
     /// Returns the work that the next batch has taken, or `None` if none is left or the request has to change its worker.
     fn begin_batch(&mut self, scratch: &mut Scratch) -> Option<usize> {
-        let PendingBatch { key, place, rules, summary } = self.pending.front()?;
+        let PendingBatch { key, place, rules, summary } = self.batches.get(self.position)?;
         let (key, len) = (*key, place.len());
         let allowance = if self.is_large { self.allowance } else { self.allowance.min(LARGE_BYTES) };
         scratch.set_allowance(allowance);
         let result = (self.is_large || len <= LARGE_BYTES)
             .then(|| begin_preparation(&self.frame().slice(place.clone()), rules, *summary, scratch))
             .filter(|_| scratch.allowance() > 0 || allowance == self.allowance);
-        self.is_large |= result.is_none();
-        match result? {
+        let Some(result) = result else {
+            self.restart_as_large();
+            return None;
+        };
+        match result {
             Ok(Preparation::Recompression(recompression)) => self.current = Some((key, recompression)),
             Ok(Preparation::Done(corrected)) => self.add_result(key, Ok(corrected)),
             // Earlier batches have used a part of the allowance, so this one may fit into the producer's next request.
@@ -156,10 +162,16 @@ impl BatchValidation {
             }
             Err(error) => self.add_result(key, Err(error)),
         }
-        self.pending.pop_front();
+        self.position += 1;
         let spent = allowance - scratch.allowance();
         self.allowance -= spent;
         Some(len + spent)
+    }
+
+    /// Any number of requests can wait for the worker for large batches, so they hold nothing meanwhile.
+    fn restart_as_large(&mut self) {
+        self.batches.iter().for_each(|batch| _ = self.prepared.remove(&batch.key));
+        (self.is_large, self.position, self.rewritten_bytes, self.allowance) = (true, 0, 0, self.full_allowance);
     }
 
     fn add_result(&mut self, key: PartitionKey, result: Result<Option<Vec<u8>>, ValidationError>) {
@@ -212,6 +224,22 @@ mod tests {
     fn a_compression_continues_in_later_steps_and_a_large_batch_changes_its_worker() {
         assert_eq!(steps(150_000), (vec![false; 4], Compression::Snappy));
         assert_eq!(steps((9 << 20) - 100), (vec![true; 146], Compression::Snappy));
+    }
+
+    #[test]
+    fn a_request_holds_no_memory_when_it_turns_out_to_be_large() {
+        let (small, large) = (validation(150_000, Compression::Snappy), validation(9 << 20, Compression::Snappy));
+        let frame = [small.frame().bytes(), large.frame().bytes()].concat();
+        let (at, rules) = (small.frame().bytes().len(), small.batches[0].rules);
+        let batch = |id, place| PendingBatch { key: PartitionKey::new(Uuid::ZERO, id), place, rules, summary: None };
+        let batches = vec![batch(0, 0..at), batch(1, at..frame.len())];
+        let mut work = BatchValidation::new((&frame).into(), batches, BTreeMap::new(), 1 << 30);
+        work.step(|| true);
+        assert!(work.is_large() && work.memory() == 0 && work.prepared.is_empty());
+        while !work.is_done() {
+            work.step(|| true);
+        }
+        assert_eq!(work.prepared.values().filter(|batch| matches!(batch, Ok(Some(_)))).count(), 2);
     }
 
     #[test]

@@ -322,12 +322,6 @@ fn guard_order(
         (ErrorCode::KafkaStorageError, Some(partition)) if is_of_new_producer(batch, partition) => {
             format!("{}-{} has no room for a producer's first batch", partition.topic, key.partition)
         }
-        // DIFFERS: a Java producer splits a batch that is too large, and Kafka lets its next batch overtake the parts.
-        (ErrorCode::MessageTooLarge, Some(partition))
-            if is_of_new_producer(batch, partition) && BatchHeader::parse(batch).is_ok_and(|h| h.records_count > 1) =>
-        {
-            format!("a producer's first batch for {}-{} is too large", partition.topic, key.partition)
-        }
         (ErrorCode::LeaderNotAvailable, Some(partition)) if is_of_new_producer(batch, partition) => {
             format!("a switchover delays a producer's first batch for {}-{}", partition.topic, key.partition)
         }

@@ -22,11 +22,11 @@ fn errors_of(cluster: &Cluster, conn: ConnId) -> Vec<ErrorCode> {
     cluster.answers.get(&conn).into_iter().flatten().flat_map(of_response).collect()
 }
 
-/// The first batch of the producer 7, with two records of this size.
+/// The first batch of the producer 7, with a record of this size.
 fn first_batch(bytes: usize) -> Vec<u8> {
     let spec = BatchSpec { compression: Compression::Zstd, producer_id: 7, producer_epoch: 0, ..Default::default() };
     let mut builder = BatchBuilder::new(BatchSpec { base_sequence: 0, ..spec });
-    (0..2).for_each(|_| _ = builder.append(-1, None, Some(&vec![0; bytes]), &[]));
+    builder.append(-1, None, Some(&vec![0; bytes]), &[]);
     builder.build()
 }
 
@@ -107,17 +107,14 @@ fn producers_that_fill_a_disks_queue_leave_room_for_coordinators() {
 
 #[test]
 fn a_new_producers_next_batch_overtakes_none_that_a_limit_has_refused() {
-    // Six batches exceed the limit on a request's rewritten bytes together, and one exceeds max.message.bytes alone.
-    for (partitions, bytes, error) in
-        [(6, 4 << 20, ErrorCode::KafkaStorageError), (1, 6 << 20, ErrorCode::MessageTooLarge)]
-    {
-        let (mut cluster, topic) = with_plain_topic();
-        let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![first_batch(bytes); partitions]));
-        cluster.run(10);
-        assert!(!cluster.may_read(1), "the producer's next request waits");
-        let errors = errors_of(&cluster, conn);
-        assert!(errors.contains(&error) && errors.iter().all(|code| [error, ErrorCode::None].contains(code)));
-    }
+    let (mut cluster, topic) = with_plain_topic();
+    let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![first_batch(8 << 20); 6]));
+    cluster.run(10);
+    let mut errors = errors_of(&cluster, conn);
+    errors.sort_by_key(|code| *code as i16);
+    errors.dedup();
+    assert_eq!(errors, [ErrorCode::None, ErrorCode::KafkaStorageError], "the request's rewritten bytes are limited");
+    assert!(!cluster.may_read(1), "the producer's next request waits");
 }
 
 #[test]
