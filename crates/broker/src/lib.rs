@@ -17,6 +17,7 @@ mod links;
 mod load;
 mod loggers;
 mod long_responses;
+mod metadata_barrier;
 mod mirrors;
 mod node;
 mod pattern_queue;

@@ -96,6 +96,8 @@ mod share_fetch;
 mod share_leases;
 #[path = "cluster/share_progress.rs"]
 mod share_progress;
+#[path = "cluster/share_start.rs"]
+mod share_start;
 #[path = "cluster/suspect_leader.rs"]
 mod suspect_leader;
 #[path = "cluster/tiered.rs"]

@@ -11,7 +11,7 @@ const ORDER: &[&str] = &[
     "effect", "planted", "random", "rate", "settings", "topics", "world", "limits", "client_queues", "loggers", "apis",
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "remote_logs", "mirrors", "registration",
-    "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
+    "metadata_barrier", "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
     "forwarding", "controller", "thread_state",
     // Handlers use components, and the node connects both.
     "handlers", "validations", "pattern_queue", "node", "lib",

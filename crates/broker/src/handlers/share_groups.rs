@@ -72,6 +72,7 @@ pub(crate) fn heartbeat(
     replicas: &Replicas,
     coordinators: &mut Coordinators,
     gateway: &mut Gateway,
+    holds: &mut RequestHolds,
 ) -> Handled {
     let body = frame.get(body_at..).unwrap_or_default();
     let request: ShareGroupHeartbeatRequest<'_> = call.decode(body)?;
@@ -88,6 +89,11 @@ pub(crate) fn heartbeat(
     }
     if let Some(response) = coordinator::refuse_invalid_share_heartbeat(&request) {
         return Ok(call.respond(&response));
+    }
+    // The group would notice a new topic only with the next heartbeat, and skip the jobs until then.
+    let topics = request.subscribed_topic_names.iter().flatten().map(|name| PartitionRef::named(name, 0));
+    if holds.hold_frame_for_metadata(call.cx, RequestFrame { frame, body_at }, topics, &world) {
+        return Ok(Reply::Later);
     }
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &world) {
         Ok((shard, token)) => shard.share_heartbeat(&request, client, &world, token, world.now),

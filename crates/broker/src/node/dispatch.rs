@@ -204,7 +204,7 @@ impl Node {
             ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators, holds),
             ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators, holds),
             ApiKey::ShareGroupHeartbeat => {
-                share_groups::heartbeat(call, RequestFrame { frame, body_at }, replicas, coordinators, gateway)
+                share_groups::heartbeat(call, RequestFrame { frame, body_at }, replicas, coordinators, gateway, holds)
             }
             ApiKey::ShareGroupDescribe => share_groups::describe(call, body, replicas, coordinators),
             ApiKey::DescribeShareGroupOffsets => share_groups::describe_offsets(call, body, replicas, coordinators),

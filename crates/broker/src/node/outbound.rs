@@ -75,6 +75,8 @@ pub(super) enum ControllerRequest {
     DescribeQuorum,
     /// Held requests need to know whether this broker's metadata are current.
     MetadataBarrier,
+    /// New share groups need to know that too.
+    MetadataEnd,
     Forward(Box<Forward>),
     Mirrors(ResponseSlot),
 }
@@ -318,6 +320,11 @@ impl Node {
                 self.holds.on_barrier_response(response.as_ref().ok(), now);
                 response.map(drop)
             }
+            ControllerRequest::MetadataEnd => {
+                let response = decode_all(body, version);
+                self.coordinators.on_metadata_end(response.as_ref().ok(), world);
+                response.map(drop)
+            }
             ControllerRequest::Mirrors(slot) => return self.mirrors.on_response(slot, Some((version, body))),
             ControllerRequest::Forward(forward) => self.forwarder.on_envelope_response(forward, body, world),
         };
@@ -342,6 +349,7 @@ impl Node {
             // The check times out by itself.
             ControllerRequest::DescribeQuorum => {}
             ControllerRequest::MetadataBarrier => self.holds.on_barrier_response(None, now),
+            ControllerRequest::MetadataEnd => self.coordinators.on_metadata_end(None, &world!(self, now)),
             ControllerRequest::Mirrors(slot) => self.mirrors.on_response(slot, None),
             ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
         }

@@ -3,7 +3,6 @@
 //! A request waits either for a [`Condition`], which the node checks in each full turn, or for the result of work that was started
 //! for its connection: a token's credential or a transaction's verification.
 
-mod barrier;
 mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +13,10 @@ use crate::coordinators::{Coordinators, PREREQUISITE_WAIT_MS, Prerequisite};
 use crate::effect::ConnId;
 use crate::gateway::{Context, Gateway, HeldRequest, RequestFrame};
 use crate::limits::{ClientKey, MemoryLedger};
+use crate::metadata_barrier::MetadataBarrier;
 use crate::peers::{Doubt, Peers};
 use crate::replicas::Replicas;
 use crate::world::World;
-use barrier::MetadataBarrier;
 use partitions::{Exemptions, PartitionWait};
 
 pub(crate) use partitions::{AckPolicy, PartitionRef};

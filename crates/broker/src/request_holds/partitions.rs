@@ -13,10 +13,10 @@ use protocol::api::ApiKey;
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use protocol::time::Now;
 
-use super::barrier::{BARRIER_MS, Ticket};
 use super::{Condition, RequestHolds};
 use crate::effect::{ConnId, ListenerKind};
 use crate::gateway::{Context, HeldRequest, RequestFrame};
+use crate::metadata_barrier::{BARRIER_MS, Ticket};
 use crate::replicas::{HoldReason, Replicas};
 use crate::world::World;
 
@@ -144,16 +144,22 @@ impl RequestHolds {
         partitions: impl IntoIterator<Item = PartitionRef>,
         world: &World<'_>,
     ) -> bool {
+        self.hold_frame_for_metadata(cx, RequestFrame::of_body(body), partitions, world)
+    }
+
+    /// Does the same for a handler that also needs the request's header.
+    #[cold]
+    pub fn hold_frame_for_metadata(
+        &mut self,
+        cx: &Context,
+        frame: RequestFrame<'_>,
+        partitions: impl IntoIterator<Item = PartitionRef>,
+        world: &World<'_>,
+    ) -> bool {
         let Some((_, wait)) = self.begin(cx, Need::Metadata, HOLD_MS, world) else { return false };
         let limit_ms @ 1.. = self.barrier_limit_ms(&wait, world) else { return false };
         let unknown = partitions.into_iter().filter(|partition| known_key(partition, world).is_none());
-        self.enqueue(
-            wait,
-            worth_waiting(unknown.map(|partition| (limit_ms, partition))),
-            cx,
-            RequestFrame::of_body(body),
-            world,
-        )
+        self.enqueue(wait, worth_waiting(unknown.map(|partition| (limit_ms, partition))), cx, frame, world)
     }
 
     /// Does the same for a request that reads a log, which also waits while a worker creates that log.

@@ -6,6 +6,7 @@ use protocol::PartitionKey;
 use protocol::enums::config_resource_type::GROUP;
 
 use super::share_fetch::*;
+use super::share_start::joining;
 use super::*;
 
 const SMALL_SEGMENTS: [(&str, &str); 1] = [("internal.segment.bytes", "300")];
@@ -314,56 +315,6 @@ fn the_default_size_retention_does_not_delete_the_share_state() {
 }
 
 #[test]
-fn a_new_group_gets_the_jobs_that_arrive_between_its_assignment_and_its_first_fetch() {
-    let (mut cluster, _) = queue_with(
-        3,
-        "share.coordinator.state.topic.replication.factor=1\noffsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n",
-        1,
-        &[],
-    );
-    let topics = [(1, "u"), (2, "v"), (3, "w")].map(|(broker, name)| cluster.create_topic_on(&[broker], name));
-    topics.iter().for_each(|topic| cluster.append(*topic, 0));
-    let join = protocol::messages::ShareGroupHeartbeatRequest {
-        group_id: "g".into(),
-        member_id: "a".into(),
-        subscribed_topic_names: Some(vec!["u".into(), "v".into(), "w".into()]),
-        ..Default::default()
-    };
-    let ids = cluster.node(1).expect("it runs").image().topic_ids.clone();
-    let homes = ["__consumer_offsets", "__share_group_state"].map(|name| cluster.leader(ids[name]));
-    // A leader that does not answer delays the other partitions only briefly.
-    let frozen = (1..=3).find(|id| !homes.contains(id)).expect("a third broker");
-    cluster.paused.insert(frozen);
-    cluster.ask(homes[0], ApiKey::ShareGroupHeartbeat, 1, &join);
-    cluster.run(2_500);
-    for (_, topic) in (1..).zip(topics).filter(|(broker, _)| *broker != frozen) {
-        cluster.append(topic, 1);
-        let mut consumer = cluster.share_consumer("a", topic);
-        assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(1, 1, 1)]);
-    }
-}
-
-#[test]
-fn a_new_group_waits_for_the_log_of_a_new_partition() {
-    let (mut cluster, _) = queue_with(1, "", 1, &[]);
-    cluster.new_logs = Some(Vec::new());
-    let topic = cluster.create_topic(1, "u", 1, 1);
-    let join = protocol::messages::ShareGroupHeartbeatRequest {
-        group_id: "g".into(),
-        member_id: "a".into(),
-        subscribed_topic_names: Some(vec!["u".into()]),
-        ..Default::default()
-    };
-    cluster.ask(1, ApiKey::ShareGroupHeartbeat, 1, &join);
-    cluster.run(500);
-    cluster.finish_new_logs();
-    cluster.run(200);
-    cluster.append(topic, 0);
-    let mut consumer = cluster.share_consumer("a", topic);
-    assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(0, 0, 1)]);
-}
-
-#[test]
 fn last_deliveries_are_alone_and_alternate_with_the_responses_of_busy_partitions() {
     let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=3\n", 6, &[]);
     (0..3).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "fails"));
@@ -377,12 +328,7 @@ fn last_deliveries_are_alone_and_alternate_with_the_responses_of_busy_partitions
     let mut consumer = Consumer { partitions: 6, ..cluster.share_consumer("b", topic) };
     // Another member's responses come in between.
     let other_topic = cluster.create_topic(1, "u", 1, 1);
-    let join = protocol::messages::ShareGroupHeartbeatRequest {
-        group_id: "g".into(),
-        member_id: "c".into(),
-        subscribed_topic_names: Some(vec!["u".into()]),
-        ..Default::default()
-    };
+    let join = joining("c", &["u"]);
     cluster.ask(1, ApiKey::ShareGroupHeartbeat, 1, &join);
     cluster.run(100);
     let mut other = cluster.share_consumer("c", other_topic);

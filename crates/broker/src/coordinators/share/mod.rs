@@ -8,6 +8,7 @@ mod offsets;
 mod operations;
 mod persister;
 mod service;
+mod start_offsets;
 
 use coordinator::share_state::PlantedShareStateFaults;
 use metadata::MetadataDelta;
@@ -16,7 +17,8 @@ use protocol::PartitionKey;
 
 pub(crate) use self::messages::{parse_request as parse_state_request, parse_unload_request};
 pub(crate) use self::offsets::EndOffsetsQuery;
-pub(crate) use self::operations::{StartQuery, UnloadQuery};
+pub(crate) use self::operations::UnloadQuery;
+pub(crate) use self::start_offsets::StartQuery;
 use super::Coordinators;
 use crate::planted::PlantedRuntimeFaults;
 use crate::quorum::Windows;
@@ -27,6 +29,7 @@ use crate::world::World;
 pub(super) struct Share {
     pub service: service::StateService,
     persister: persister::Persister,
+    start_offsets: start_offsets::StartOffsets,
     operations: operations::Operations,
     descriptions: offsets::Descriptions,
     status: ShareCoordinatorStatus,
@@ -40,6 +43,7 @@ impl Share {
         Self {
             service: service::StateService::new(config, planted, runtime),
             persister: persister::Persister::default(),
+            start_offsets: start_offsets::StartOffsets::default(),
             operations: operations::Operations::default(),
             descriptions: offsets::Descriptions::default(),
             status: ShareCoordinatorStatus::default(),
@@ -52,7 +56,7 @@ impl Share {
         if !self.is_used {
             return i64::MAX;
         }
-        self.service.runtime.next_deadline().min(self.persister.next_deadline()).min(self.operations.next_deadline())
+        self.service.runtime.next_deadline().min(self.persister.next_deadline()).min(self.start_offsets.next_deadline())
     }
 
     pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
@@ -77,7 +81,8 @@ impl Coordinators {
         if !self.share.is_used {
             return false;
         }
-        self.retry_start_queries(world);
+        let ready = self.share.start_offsets.poll(world, &mut self.outcomes);
+        self.start_initializations(ready);
         self.drive_state_service(replicas, world) | self.drive_persister(world)
     }
 

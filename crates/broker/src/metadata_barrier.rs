@@ -10,14 +10,14 @@ use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use protocol::time::Now;
 
 /// No request waits longer for a barrier. While a slower barrier is pending, new requests do not wait at all.
-pub(super) const BARRIER_MS: i64 = 500;
+pub(crate) const BARRIER_MS: i64 = 500;
 const FAILURE_BACKOFF_MS: i64 = 100;
 /// Each refusal is a line in the controller's audit log.
 const DENIAL_BACKOFF_MS: i64 = 600_000;
 
 /// The number of the barrier that a request waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(u64);
+pub(crate) struct Ticket(u64);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
@@ -37,7 +37,7 @@ enum State {
 
 /// Invariants: `passed <= started`; at most one query is in flight, and it belongs to `started`.
 #[derive(Default)]
-pub(super) struct MetadataBarrier {
+pub(crate) struct MetadataBarrier {
     state: State,
     wanted: Ticket,
     started: Ticket,

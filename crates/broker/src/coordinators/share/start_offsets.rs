@@ -1,0 +1,162 @@
+//! Finds the offsets at which a new share group starts, before the group stores its partitions.
+//!
+//! DIFFERS: with `share.auto.offset.reset=latest`, Kafka starts each partition at its end when a fetch first reaches it. A busy worker
+//! fetches from one broker at a time, so the group skips the other brokers' jobs. Zwirn takes the ends before it assigns the partitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coordinator::StateOperation;
+use coordinator::share_state::StateRequest;
+use metadata::config::OffsetReset;
+use protocol::messages::DescribeQuorumResponse;
+use protocol::{NodeId, Offset, PartitionKey};
+
+use crate::coordinators::remote_offsets::{end_offset_requests, end_offsets_in};
+use crate::coordinators::{CoordinatorOp, Outcome, offset_reset_of};
+use crate::metadata_barrier::{MetadataBarrier, Ticket};
+use crate::world::World;
+
+/// A group waits at most this long, so that a frozen leader does not delay its other partitions. A partition that has no offset by then gets
+/// one from its first fetch.
+const WAIT_MS: i64 = 2_000;
+/// It asks again this often for the partitions that had no leader, or whose leader was not ready.
+const RETRY_MS: i64 = 50;
+
+/// A request for the end offsets of one leader.
+pub(crate) struct StartQuery {
+    search: u64,
+    leader: NodeId,
+}
+
+struct Search {
+    operation: StateOperation,
+    missing: BTreeSet<PartitionKey>,
+    ends: Vec<(PartitionKey, Offset)>,
+    /// The leaders that have not answered.
+    asked: BTreeSet<NodeId>,
+    /// A client may have chosen `earliest` just before it subscribed. The ends count only once this broker would know that.
+    ticket: Ticket,
+    deadline_ms: i64,
+}
+
+/// The methods return the operations that may run now.
+#[derive(Default)]
+pub(super) struct StartOffsets {
+    id_next: u64,
+    searches: BTreeMap<u64, Search>,
+    barrier: MetadataBarrier,
+    retry_ms: i64,
+}
+
+fn starts_at_end(operation: &StateOperation, world: &World<'_>) -> bool {
+    offset_reset_of(&operation.group, world) == OffsetReset::Latest
+}
+
+impl StartOffsets {
+    pub fn next_deadline(&self) -> i64 {
+        if self.searches.is_empty() { i64::MAX } else { self.retry_ms }
+    }
+
+    pub fn add(
+        &mut self,
+        operation: StateOperation,
+        world: &World<'_>,
+        out: &mut Vec<Outcome>,
+    ) -> Option<StateOperation> {
+        let is_open = |request: &_| matches!(request, StateRequest::Initialize { start_offset: Offset::NONE, .. });
+        let missing = BTreeSet::from_iter(operation.requests.iter().filter(|(_, r)| is_open(r)).map(|(key, _)| *key));
+        if missing.is_empty() || !starts_at_end(&operation, world) {
+            return Some(operation);
+        }
+        let (id, ticket, deadline_ms) = (self.id_next, self.barrier.next_ticket(), world.now.mono_ms + WAIT_MS);
+        self.id_next += 1;
+        let search = Search { operation, missing, ends: Vec::new(), asked: BTreeSet::new(), ticket, deadline_ms };
+        self.searches.insert(id, search);
+        self.ask(id, world, out);
+        None
+    }
+
+    pub fn poll(&mut self, world: &World<'_>, out: &mut Vec<Outcome>) -> Vec<StateOperation> {
+        if world.now.mono_ms < self.next_deadline() {
+            return Vec::new();
+        }
+        self.retry_ms = world.now.mono_ms + RETRY_MS;
+        let finished = self.finish_all(world);
+        Vec::from_iter(self.searches.keys().copied()).into_iter().for_each(|id| self.ask(id, world, out));
+        finished
+    }
+
+    /// `response` is the leader's version and body.
+    pub fn on_ends(
+        &mut self,
+        query: &StartQuery,
+        response: Option<(i16, &[u8])>,
+        world: &World<'_>,
+    ) -> Option<StateOperation> {
+        let search = self.searches.get_mut(&query.search)?;
+        search.asked.remove(&query.leader);
+        let ends = end_offsets_in(response, world).into_iter().filter_map(|(key, end)| Some((key, end.ok()?)));
+        search.ends.extend(ends.filter(|(key, end)| end.is_known() && search.missing.remove(key)));
+        self.finish(query.search, world)
+    }
+
+    pub fn on_barrier(
+        &mut self,
+        response: Option<&DescribeQuorumResponse<'_>>,
+        world: &World<'_>,
+    ) -> Vec<StateOperation> {
+        self.barrier.on_response(response, world.now);
+        self.finish_all(world)
+    }
+
+    /// Ends a group's searches without their offsets.
+    pub fn cancel(&mut self, group: &str) -> Vec<StateOperation> {
+        let searches = self.searches.extract_if(.., |_, search| search.operation.group == group);
+        searches.map(|(_, search)| search.operation).collect()
+    }
+
+    fn is_current(&self, ticket: Ticket, world: &World<'_>) -> bool {
+        world.is_active_controller || self.barrier.has_passed(ticket)
+    }
+
+    /// Sends the requests that the search needs and that are not in flight.
+    fn ask(&mut self, id: u64, world: &World<'_>, out: &mut Vec<Outcome>) {
+        if !self.is_current(self.searches[&id].ticket, world) {
+            // The query for the search's own ticket may have failed.
+            self.barrier.request(self.barrier.next_ticket());
+            out.extend(self.barrier.poll_query(world.now).map(Outcome::QueryMetadataEnd));
+        }
+        let Search { missing, asked, .. } = self.searches.get_mut(&id).expect("the caller has a search");
+        let led =
+            missing.iter().filter_map(|key| Some((world.image.partition(key.topic_id, key.partition)?.leader, *key)));
+        let requests =
+            end_offset_requests(led.filter(|(leader, _)| leader.is_known() && !asked.contains(leader)), world);
+        for (leader, request) in requests {
+            asked.insert(leader);
+            let op = CoordinatorOp::ShareStart(StartQuery { search: id, leader });
+            out.push(Outcome::AskBroker { broker: leader, op, request });
+        }
+    }
+
+    fn finish_all(&mut self, world: &World<'_>) -> Vec<StateOperation> {
+        Vec::from_iter(self.searches.keys().copied()).into_iter().filter_map(|id| self.finish(id, world)).collect()
+    }
+
+    fn finish(&mut self, id: u64, world: &World<'_>) -> Option<StateOperation> {
+        self.barrier.advance(world.offset, world.now);
+        let search = &self.searches[&id];
+        let is_current = self.is_current(search.ticket, world);
+        if world.now.mono_ms < search.deadline_ms && !(is_current && search.missing.is_empty()) {
+            return None;
+        }
+        let Search { mut operation, ends, .. } = self.searches.remove(&id)?;
+        if is_current && starts_at_end(&operation, world) {
+            for (key, end) in ends {
+                if let Some(StateRequest::Initialize { start_offset, .. }) = operation.requests.get_mut(&key) {
+                    *start_offset = end;
+                }
+            }
+        }
+        Some(operation)
+    }
+}
