@@ -1,7 +1,9 @@
-//! A read barrier on the metadata log. It tells a topic that this broker has not heard of yet from one that does not exist.
+//! A read barrier on the metadata log. It tells a topic or a setting that this broker has not heard of yet from one that does not exist.
 //!
 //! The broker asks the active controller for its high watermark with DescribeQuorum, which Apache Kafka answers too. Once
 //! the broker has applied the log up to there, its image contains everything that a client could have seen before the query.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use protocol::Offset;
 use protocol::error::ErrorCode;
@@ -32,14 +34,18 @@ enum State {
     },
     BackingOff {
         until_ms: i64,
+        is_denied: bool,
     },
 }
 
+/// Components take and request tickets through the `World`, and the node sends the queries.
+///
 /// Invariants: `passed <= started`; at most one query is in flight, and it belongs to `started`.
 #[derive(Default)]
 pub(crate) struct MetadataBarrier {
     state: State,
-    wanted: Ticket,
+    /// The highest ticket that was requested.
+    wanted: AtomicU64,
     started: Ticket,
     passed: Ticket,
 }
@@ -50,8 +56,18 @@ impl MetadataBarrier {
         Ticket(self.started.0 + 1)
     }
 
-    pub fn request(&mut self, ticket: Ticket) {
-        self.wanted = self.wanted.max(ticket);
+    /// Makes the node send another query, which serves all tickets so far. A query that fails is not repeated.
+    pub fn request(&self) {
+        self.wanted.store(self.next_ticket().0, Relaxed);
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.wanted.load(Relaxed) > self.started.0
+    }
+
+    /// Returns whether the controller has refused the last query for lack of rights.
+    pub fn is_denied(&self) -> bool {
+        matches!(self.state, State::BackingOff { is_denied: true, .. })
     }
 
     pub fn has_passed(&self, ticket: Ticket) -> bool {
@@ -63,12 +79,16 @@ impl MetadataBarrier {
         match self.state {
             State::Idle => true,
             State::Querying { since_ms } | State::CatchingUp { since_ms, .. } => now.mono_ms < since_ms + BARRIER_MS,
-            State::BackingOff { until_ms } => until_ms <= now.mono_ms,
+            State::BackingOff { until_ms, .. } => until_ms <= now.mono_ms,
         }
     }
 
     pub fn next_deadline(&self) -> i64 {
-        if let State::BackingOff { until_ms } = self.state { until_ms } else { i64::MAX }
+        match self.state {
+            State::Idle if self.is_wanted() => i64::MIN,
+            State::BackingOff { until_ms, .. } if self.is_wanted() => until_ms,
+            _ => i64::MAX,
+        }
     }
 
     /// `applied` is the offset of the last record in the image.
@@ -77,17 +97,17 @@ impl MetadataBarrier {
             State::CatchingUp { offset, .. } if offset <= applied => {
                 (self.state, self.passed) = (State::Idle, self.started);
             }
-            State::BackingOff { until_ms } if until_ms <= now.mono_ms => self.state = State::Idle,
+            State::BackingOff { until_ms, .. } if until_ms <= now.mono_ms => self.state = State::Idle,
             _ => {}
         }
     }
 
     /// Returns a query for the active controller if one is due.
     pub fn poll_query(&mut self, now: Now) -> Option<DescribeQuorumRequest<'static>> {
-        if self.state != State::Idle || self.wanted <= self.started {
+        if self.state != State::Idle || !self.is_wanted() {
             return None;
         }
-        (self.state, self.started) = (State::Querying { since_ms: now.mono_ms }, self.wanted);
+        (self.state, self.started) = (State::Querying { since_ms: now.mono_ms }, self.next_ticket());
         let partitions = vec![PartitionData::default()];
         let topic = TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
         Some(DescribeQuorumRequest { topics: vec![topic], ..Default::default() })
@@ -100,8 +120,8 @@ impl MetadataBarrier {
         // A new controller has no high watermark until it has committed a record.
         self.state = match partition.filter(|partition| partition.error_code == 0 && partition.high_watermark >= 0) {
             Some(partition) => State::CatchingUp { since_ms, offset: Offset(partition.high_watermark) - 1 },
-            None if is_denied => State::BackingOff { until_ms: now.mono_ms + DENIAL_BACKOFF_MS },
-            None => State::BackingOff { until_ms: now.mono_ms + FAILURE_BACKOFF_MS },
+            None if is_denied => State::BackingOff { until_ms: now.mono_ms + DENIAL_BACKOFF_MS, is_denied },
+            None => State::BackingOff { until_ms: now.mono_ms + FAILURE_BACKOFF_MS, is_denied },
         };
     }
 }
@@ -117,9 +137,8 @@ mod tests {
     }
 
     fn enqueue(barrier: &mut MetadataBarrier) -> Ticket {
-        let ticket = barrier.next_ticket();
-        barrier.request(ticket);
-        ticket
+        barrier.request();
+        barrier.next_ticket()
     }
 
     #[test]

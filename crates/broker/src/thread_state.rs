@@ -7,6 +7,14 @@ use crate::gateway::Traffic;
 use crate::limits::TurnResponses;
 use crate::replicas::Agenda;
 
+/// The work that batches have taken on a network thread.
+#[derive(Default)]
+pub(crate) struct InlineWork {
+    pub checked_bytes: usize,
+    /// See [`Scratch::set_allowance`].
+    pub decompressed_bytes: usize,
+}
+
 #[derive(Default)]
 pub(crate) struct ThreadState {
     pub agenda: Agenda,
@@ -15,6 +23,8 @@ pub(crate) struct ThreadState {
     pub responses: TurnResponses,
     /// The buffer that every decompression reuses.
     pub scratch: Scratch,
+    /// Any number of produce requests can resume in one turn of the node, so they share the limits of one.
+    pub resumed_work: InlineWork,
     /// This list is empty between calls, and keeps its memory.
     pub effects: Vec<Effect>,
     /// See [`Node::set_append_hook`](crate::Node::set_append_hook).

@@ -10,8 +10,10 @@ use crate::effect::{BatchValidation, ConnId};
 use crate::handlers::produce::DeferredProduce;
 use crate::limits::ClientKey;
 
-/// Beyond this number of requests, a client loses those whose connections have closed.
+/// Beyond this number of requests, a client loses those whose connections have closed. Their producers send them again.
 const ORPHANS_MAX: usize = 64;
+/// A producer with `acks=0` may close right after it has sent, so a client keeps this many such requests.
+const UNACKNOWLEDGED_ORPHANS_MAX: usize = 4_096;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
 /// An ordinary request that holds less than this may continue until the others hold four times their limit.
@@ -106,15 +108,26 @@ impl PoolLoad {
 }
 
 impl Validations {
-    /// Returns the requests that are dropped.
-    pub fn add(&mut self, validation: Validation, is_open: impl Fn(ConnId) -> bool) -> Vec<Validation> {
+    /// Returns the requests that are dropped. `bytes_max` limits a client's requests with `acks=0` whose connections have closed.
+    pub fn add(
+        &mut self,
+        validation: Validation,
+        bytes_max: usize,
+        is_open: impl Fn(ConnId) -> bool,
+    ) -> Vec<Validation> {
         self.waiting.update(validation.0.cx.client_key(), |queue| {
             queue.push_back(validation);
             if queue.len() <= ORPHANS_MAX {
                 return Vec::new();
             }
-            let (kept, dropped): (Vec<_>, _) =
-                queue.drain(..).partition(|(request, _)| request.cx.reply.to.conn().is_none_or(&is_open));
+            let (mut count, mut bytes) = (0, 0);
+            let (kept, dropped): (Vec<_>, _) = queue.drain(..).partition(|(request, work)| {
+                let mut has_room = || {
+                    (count, bytes) = (count + 1, bytes + work.frame().len());
+                    count <= UNACKNOWLEDGED_ORPHANS_MAX && bytes <= bytes_max
+                };
+                request.cx.reply.to.conn().is_none_or(&is_open) || (request.acks == 0 && has_room())
+            });
             *queue = kept.into();
             dropped
         })

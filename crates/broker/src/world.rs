@@ -5,6 +5,8 @@ use metadata::config::NodeConfig;
 use protocol::Offset;
 use protocol::time::Now;
 
+use crate::metadata_barrier::{MetadataBarrier, Ticket};
+
 /// The stages of a broker's life cycle (KIP-631).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
@@ -39,6 +41,7 @@ pub(crate) struct World<'a> {
     /// `None` on a node that is only a controller.
     pub broker: Option<BrokerState>,
     pub is_active_controller: bool,
+    pub barrier: &'a MetadataBarrier,
     pub now: Now,
 }
 
@@ -46,5 +49,10 @@ impl World<'_> {
     /// −1 before this broker has registered.
     pub fn broker_epoch(&self) -> i64 {
         self.broker.map_or(-1, |broker| broker.epoch)
+    }
+
+    /// Returns whether the image has everything that a client could have seen when the ticket was taken.
+    pub fn is_current(&self, ticket: Ticket) -> bool {
+        self.is_active_controller || self.barrier.has_passed(ticket)
     }
 }

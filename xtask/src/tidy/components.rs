@@ -8,10 +8,10 @@ const ROOT: &str = "crates/broker/src/";
 #[rustfmt::skip]
 const ORDER: &[&str] = &[
     // Shared types and facts.
-    "effect", "planted", "random", "rate", "settings", "topics", "world", "limits", "client_queues", "loggers", "apis",
+    "effect", "planted", "random", "rate", "settings", "topics", "metadata_barrier", "world", "limits", "client_queues", "loggers", "apis",
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "remote_logs", "mirrors", "registration",
-    "metadata_barrier", "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
+    "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
     "forwarding", "controller", "thread_state",
     // Handlers use components, and the node connects both.
     "handlers", "validations", "pattern_queue", "node", "lib",

@@ -5,7 +5,7 @@ use coordinator::RegexQuery;
 use coordinator::share_state::StoredState;
 use protocol::NodeId;
 use protocol::error::ErrorCode;
-use protocol::messages::{AllocateProducerIdsRequest, DescribeQuorumRequest};
+use protocol::messages::AllocateProducerIdsRequest;
 use protocol::wire::EncodeError;
 use storage::Guard;
 
@@ -28,8 +28,6 @@ pub(crate) enum Outcome {
         request: Outgoing,
     },
     AllocateProducerIds(AllocateProducerIdsRequest),
-    /// Asks the active controller for the end of the metadata log.
-    QueryMetadataEnd(DescribeQuorumRequest<'static>),
     /// Asks the controller to create an internal topic, unless that is under way.
     CreateInternalTopic(&'static str),
     /// The result of `Coordinators::read_share_state`.

@@ -10,7 +10,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::time::Now;
-use protocol::wire::UnknownTags;
+use protocol::wire::{UnknownTags, Uuid};
 use protocol::{NodeId, Offset, PartitionKey};
 
 use super::Coordinators;
@@ -25,7 +25,8 @@ const PERIOD_MS: i64 = 5_000;
 /// No more partitions than this are tracked. More series would also burden Prometheus.
 const PARTITIONS_MAX: usize = 10_000;
 const CONSUMER: i32 = -1;
-/// It marks a ListOffsets request that a coordinator sends with the rights of a node.
+/// It marks a ListOffsets request that a coordinator sends with the rights of a node. In each topic of the response it has the
+/// topic's id, because a leader with stale metadata may mean a deleted topic of that name.
 pub(crate) const COORDINATOR_TAG: u32 = chronicle::TAG + 21;
 
 /// Invariant: `ends` has only partitions of the latest poll.
@@ -78,7 +79,7 @@ impl Coordinators {
         let ends = end_offsets_in(Some((version, body)), world).into_iter();
         self.remote_offsets
             .ends
-            .extend(ends.filter_map(|(key, end)| Some((key, end.ok().filter(|end| end.is_known())?))));
+            .extend(ends.filter_map(|(key, end)| Some((key, end.offset.ok().filter(|end| end.is_known())?))));
     }
 }
 
@@ -113,18 +114,24 @@ pub(super) fn end_offset_requests(
     by_leader.into_iter().map(|(leader, topics)| (leader, request(topics))).collect()
 }
 
+pub(super) struct EndOffset {
+    pub offset: Result<Offset, ErrorCode>,
+    /// The leader has confirmed the topic's id. Apache Kafka does not.
+    pub has_topic_id: bool,
+}
+
 /// Returns the results in the version and body of a response to one of those requests.
-pub(super) fn end_offsets_in(
-    response: Option<(i16, &[u8])>,
-    world: &World<'_>,
-) -> BTreeMap<PartitionKey, Result<Offset, ErrorCode>> {
+pub(super) fn end_offsets_in(response: Option<(i16, &[u8])>, world: &World<'_>) -> BTreeMap<PartitionKey, EndOffset> {
     let response = response.and_then(|(version, body)| decode_all(body, version).ok());
     let mut ends = BTreeMap::new();
     for topic in response.iter().flat_map(|response: &ListOffsetsResponse<'_>| &response.topics) {
+        let tagged = topic.unknown_tags.get(COORDINATOR_TAG).and_then(|id| Some(Uuid(id.try_into().ok()?)));
+        let Some(id) = tagged.or_else(|| world.image.topic_ids.get(&*topic.name).copied()) else { continue };
         for partition in &topic.partitions {
             let code = ErrorCode::from_i16(partition.error_code);
-            let end = if code == ErrorCode::None { Ok(Offset(partition.offset)) } else { Err(code) };
-            ends.extend(world.image.partition_key(&topic.name, partition.partition_index).map(|key| (key, end)));
+            let offset = if code == ErrorCode::None { Ok(Offset(partition.offset)) } else { Err(code) };
+            let end = EndOffset { offset, has_topic_id: tagged.is_some() };
+            ends.insert(PartitionKey::new(id, partition.partition_index), end);
         }
     }
     ends

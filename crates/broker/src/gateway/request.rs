@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub throttle_ms: i32,
     /// Whether the request was already held once. If so, it is answered now even if its condition is not met.
     pub has_waited: bool,
+    /// The request continues after it was put aside, so its time does not count for its connection.
+    pub is_resumed: bool,
     /// The request lists only the next items of a response that is built in slices. This is the number of all items.
     pub slice_of: Option<usize>,
     /// The permissions that the request was denied so far.
@@ -240,6 +242,7 @@ impl Gateway {
             client,
             throttle_ms,
             has_waited: false,
+            is_resumed: false,
             slice_of: None,
             denials: Counter::default(),
             inspection: Inspection::default(),
@@ -258,6 +261,7 @@ impl Gateway {
             client: self.quota_client(frame, client.map(|client| &*client.principal)),
             throttle_ms: 0,
             has_waited: false,
+            is_resumed: false,
             slice_of: None,
             denials: Counter::default(),
             inspection: Inspection::default(),

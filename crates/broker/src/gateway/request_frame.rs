@@ -25,7 +25,7 @@ pub(crate) struct HeldRequest {
 
 impl HeldRequest {
     pub fn new(cx: &Context, RequestFrame { frame, body_at }: RequestFrame<'_>) -> HeldRequest {
-        HeldRequest { cx: cx.clone(), frame: frame.to_vec(), body_at }
+        HeldRequest { cx: Context { is_resumed: true, ..cx.clone() }, frame: frame.to_vec(), body_at }
     }
 
     pub fn body(&self) -> &[u8] {

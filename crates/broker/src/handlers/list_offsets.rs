@@ -8,6 +8,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::ListOffsetsTopic;
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use protocol::wire::UnknownTags;
 use replication::{Isolation, TimestampQuery};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use storage::{ReadAnswer, TimestampOffset};
@@ -40,9 +41,11 @@ pub(crate) fn handle(
     let mut request: ListOffsetsRequest<'_> = call.decode(body)?;
     let denied = take_denied(call, &mut request);
     let named = request.topics.iter().map(|t| (&*t.name, t.partitions.iter().map(|p| p.partition_index)));
+    let is_from_coordinator = request.unknown_tags.contains(COORDINATOR_TAG);
     // All groups of a coordinator share one link, so none of their requests waits for a new log.
-    let may_wait = !request.unknown_tags.contains(COORDINATOR_TAG);
-    if may_wait && holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
+    if !is_from_coordinator
+        && holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world)
+    {
         return Ok(Reply::Later);
     }
     if searched.is_none() && begin_searches(call, body, &request, replicas) {
@@ -82,22 +85,22 @@ pub(crate) fn handle(
                 .unwrap_or_default();
             partitions.push(ListOffsetsPartitionResponse { unknown_tags, ..part(id, call.version(), outcome) });
         }
+        let id = is_from_coordinator.then(|| call.world.image.topic_ids.get(&*topic.name).copied().unwrap_or_default());
+        let unknown_tags = id.map(|id| UnknownTags::one(COORDINATOR_TAG, &id.0)).unwrap_or_default();
         topics.push(ListOffsetsTopicResponse {
             name: topic.name.clone().into_owned().into(),
             partitions,
-            ..Default::default()
+            unknown_tags,
         });
     }
-    topics.extend(denied.iter().map(|topic| {
-        ListOffsetsTopicResponse {
-            name: topic.name.clone().into_owned().into(),
-            partitions: (topic.partitions.iter())
-                .map(|p| part(p.partition_index, call.version(), Err(ErrorCode::TopicAuthorizationFailed)))
-                .collect(),
-            ..Default::default()
-        }
-    }));
+    topics.extend(denied.iter().map(|topic| denial(topic, call.version())));
     Ok(call.respond(&ListOffsetsResponse { topics, ..Default::default() }))
+}
+
+fn denial(topic: &ListOffsetsTopic<'_>, version: i16) -> ListOffsetsTopicResponse<'static> {
+    let denied =
+        topic.partitions.iter().map(|p| part(p.partition_index, version, Err(ErrorCode::TopicAuthorizationFailed)));
+    ListOffsetsTopicResponse { name: topic.name.to_string().into(), partitions: denied.collect(), ..Default::default() }
 }
 
 /// Whether the request has lookups by timestamp. If so, it is handled again after them.

@@ -6,7 +6,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::produce_request::TopicProduceData;
 use protocol::messages::produce_response::TopicProduceResponse;
 use protocol::messages::{ProduceRequest, ProduceResponse};
-use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
+use protocol::records::{BatchHeader, BatchSummary, ValidationError, prepare};
 use protocol::wire::{DecodeError, Uuid};
 use protocol::{Offset, PartitionKey};
 use replication::{Access, AppendRefused, Partition};
@@ -24,6 +24,7 @@ use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
 use crate::replicas::{AwaitedOffset, ProduceWait, Replicas, ResponsePosition};
 use crate::request_holds::{AckPolicy, PartitionRef};
 use crate::settings;
+use crate::thread_state::{InlineWork, ThreadState};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
 /// A request that needs more work than this, in decompressed bytes, goes to a worker. So does one with more bytes to check.
@@ -58,6 +59,7 @@ pub(crate) struct Progress {
 pub(crate) struct DeferredProduce {
     pub cx: Context,
     pub body_at: usize,
+    pub acks: i16,
     pub verified: VerificationResults,
 }
 
@@ -176,7 +178,7 @@ pub(crate) fn proceed(
         let begun = begin_verifications(call, id, &request, frame, path.replicas);
         verified = begun.inspect_err(|_| path.gateway.charge(call.cx, kept_bytes)).map_err(Obstacle::Verification)?;
     }
-    let pending = prepare_batches(call, &mut request, frame, &mut prepared, path.replicas, &mut path.thread.scratch);
+    let pending = prepare_batches(call, &mut request, frame, &mut prepared, path.replicas, path.thread);
     if pending.is_empty() {
         return Ok(append_all(call, request, payload, &verified, path));
     }
@@ -185,7 +187,8 @@ pub(crate) fn proceed(
         let key = PartitionKey::new(request.targets[piece.topic].id, piece.partition);
         prepared.extend(piece.prepared.map(|result| (key, result)));
     }
-    let deferred = DeferredProduce { cx: call.cx.clone(), body_at: request.body_at, verified };
+    let deferred =
+        DeferredProduce { cx: call.cx.clone(), body_at: request.body_at, acks: request.policy.acks, verified };
     let work = BatchValidation::new(payload, pending, prepared, DECOMPRESSED_BYTES_MAX);
     Err(Obstacle::Validation(Box::new(deferred), Box::new(work)))
 }
@@ -198,7 +201,7 @@ fn prepare_batches(
     frame: &[u8],
     earlier: &mut PreparedBatches,
     replicas: &Replicas,
-    scratch: &mut Scratch,
+    ThreadState { scratch, resumed_work, .. }: &mut ThreadState,
 ) -> Vec<PendingBatch> {
     let batch_of = |piece: &PartitionRecords| {
         let (key, place) =
@@ -206,16 +209,16 @@ fn prepare_batches(
         let rules = settings::produce_rules(&*replicas.led_config(key)?, call.version(), call.world.now);
         Some(PendingBatch { key, place, rules, summary: piece.inspected })
     };
-    let (mut pending, mut scanned) = (Vec::new(), 0);
-    scratch.set_allowance(INLINE_ALLOWANCE);
+    let (mut pending, work) = (Vec::new(), if call.cx.is_resumed { resumed_work } else { &mut InlineWork::default() });
+    scratch.set_allowance(INLINE_ALLOWANCE - work.decompressed_bytes);
     for piece in pieces.iter_mut().filter(|piece| targets[piece.topic].error.is_none()) {
         if let Some(result) = earlier.remove(&PartitionKey::new(targets[piece.topic].id, piece.partition)) {
             piece.prepared = Some(result);
             continue;
         }
         let Some(batch) = batch_of(piece) else { continue };
-        scanned += piece.len;
-        if scanned <= INLINE_BYTES_MAX {
+        work.checked_bytes += piece.len;
+        if work.checked_bytes <= INLINE_BYTES_MAX {
             let result = prepare(&frame[batch.place.clone()], &batch.rules, batch.summary, scratch);
             piece.prepared = (result.is_ok() || scratch.allowance() > 0).then(|| result.map_err(Box::new));
         }
@@ -223,6 +226,7 @@ fn prepare_batches(
             pending.push(batch);
         }
     }
+    work.decompressed_bytes = INLINE_ALLOWANCE - scratch.allowance();
     if !pending.is_empty() {
         // A rewritten batch or an error can be much larger than the frame, so the worker produces them again.
         for piece in pieces.iter_mut().filter(|piece| matches!(piece.prepared, Some(Ok(Some(_)) | Err(_)))) {

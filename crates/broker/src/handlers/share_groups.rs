@@ -90,9 +90,9 @@ pub(crate) fn heartbeat(
     if let Some(response) = coordinator::refuse_invalid_share_heartbeat(&request) {
         return Ok(call.respond(&response));
     }
-    // The group would notice a new topic only with the next heartbeat, and skip the jobs until then.
-    let topics = request.subscribed_topic_names.iter().flatten().map(|name| PartitionRef::named(name, 0));
-    if holds.hold_frame_for_metadata(call.cx, RequestFrame { frame, body_at }, topics, &world) {
+    // The group would notice a new or recreated topic only with the next heartbeat, and skip the jobs until then.
+    let is_subscribing = request.subscribed_topic_names.as_ref().is_some_and(|topics| !topics.is_empty());
+    if is_subscribing && holds.hold_for_barrier(call.cx, RequestFrame { frame, body_at }, &world) {
         return Ok(Reply::Later);
     }
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &world) {

@@ -3,6 +3,7 @@
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
+use protocol::messages::ListTransactionsResponse;
 use protocol::request_size::RequestList;
 use protocol::time::Now;
 use storage::Payload;
@@ -16,8 +17,21 @@ use crate::handlers::Handled;
 use crate::handlers::produce::{DeferredProduce, Progress};
 use crate::limits::{ClientKey, Limit, MemoryBudget};
 use crate::long_responses::LongResponse;
-use crate::pattern_queue::PatternQuery;
-use protocol::messages::ListTransactionsResponse;
+use crate::pattern_queue::{PatternQuery, PatternQueue};
+use crate::validations::Validations;
+
+/// The requests that wait for a worker.
+#[derive(Default)]
+pub(super) struct WorkerQueues {
+    validations: Validations,
+    patterns: PatternQueue,
+}
+
+impl WorkerQueues {
+    pub fn next_deadline(&self) -> i64 {
+        self.validations.next_deadline()
+    }
+}
 
 impl Node {
     /// Answers a request that has reached a limit. The response covers at least its first item, and names the limit if the API
@@ -82,7 +96,7 @@ impl Node {
     }
 
     pub(super) fn match_on_worker(&mut self, client: ClientKey, query: PatternQuery, now: Now) {
-        match self.patterns.add(client, query) {
+        match self.worker_queues.patterns.add(client, query) {
             Some(PatternQuery::Subscription(query, _)) => {
                 self.coordinators.on_regex_dropped(&query, &world!(self, now))
             }
@@ -92,15 +106,15 @@ impl Node {
     }
 
     pub(super) fn on_match_done(&mut self, now: Now) {
-        self.patterns.end();
+        self.worker_queues.patterns.end();
         self.begin_match(now);
     }
 
     fn begin_match(&mut self, now: Now) {
-        for to in self.patterns.take_orphans(|conn| self.gateway.is_open(conn)) {
+        for to in self.worker_queues.patterns.take_orphans(|conn| self.gateway.is_open(conn)) {
             self.refuse_listing(to);
         }
-        let (task, work) = match self.patterns.begin() {
+        let (task, work) = match self.worker_queues.patterns.begin() {
             Some(PatternQuery::Subscription(mut query, requester)) => {
                 let topics = query.begin(&ClientClusterView::new(world!(self, now), requester));
                 let work = PatternMatch::new(&query.regex, topics);
@@ -119,17 +133,23 @@ impl Node {
     }
 
     pub(super) fn validate_on_worker(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
-        for (dropped, _) in self.validations.add((request, work), |conn| self.gateway.is_open(conn)) {
-            self.reply(dropped.cx.reply, Reply::Nothing);
+        let (conn, limit) = (request.cx.reply.to.conn(), MemoryBudget::of(&self.config).requests());
+        let dropped = self.worker_queues.validations.add((request, work), 2 * limit, |conn| self.gateway.is_open(conn));
+        if dropped.iter().any(|(request, _)| request.acks == 0) {
+            let action = "dropped records with acks=0 whose connections had closed";
+            self.gateway.report_limit(conn, action, Limit::Requests(limit), now);
         }
+        dropped.iter().for_each(|(request, _)| self.reply(request.cx.reply, Reply::Nothing));
         self.begin_validation_steps(now);
     }
 
     pub(super) fn begin_validation_steps(&mut self, now: Now) {
         let budget = MemoryBudget::of(&self.config);
-        while let Some((request, mut work)) =
-            self.validations.begin_step(budget.validation_bytes(), |key| self.replicas.is_congested(key), now.mono_ms)
-        {
+        while let Some((request, mut work)) = self.worker_queues.validations.begin_step(
+            budget.validation_bytes(),
+            |key| self.replicas.is_congested(key),
+            now.mono_ms,
+        ) {
             if work.rewritten_bytes > budget.rewritten_bytes_max() {
                 work.allowance = 0;
             }
@@ -138,8 +158,8 @@ impl Node {
     }
 
     pub(super) fn on_validation_step(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
-        if let Some((request, mut work)) = self.validations.end_step((request, work), now.mono_ms) {
-            let DeferredProduce { cx, body_at, verified } = *request;
+        if let Some((request, mut work)) = self.worker_queues.validations.end_step((request, work), now.mono_ms) {
+            let DeferredProduce { cx, body_at, verified, .. } = *request;
             if work.allowance == 0 {
                 self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);
             }

@@ -16,6 +16,7 @@ macro_rules! world {
             config: &$node.config,
             broker: $node.registration.broker(),
             is_active_controller: $node.controller.is_active(),
+            barrier: &$node.barrier,
             now: $now,
         }
     };
@@ -93,8 +94,8 @@ use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
 use crate::long_responses::LongResponses;
+use crate::metadata_barrier::MetadataBarrier;
 use crate::mirrors::Mirrors;
-use crate::pattern_queue::PatternQueue;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
@@ -104,7 +105,6 @@ use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
 use crate::share_partitions::SharePartitions;
 use crate::thread_state::ThreadState;
-use crate::validations::Validations;
 use outbound::{Loopback, Pending};
 use stop::Shutdown;
 use thread::Deferred;
@@ -129,6 +129,7 @@ pub struct Node {
     cluster_id: String,
     image: MetadataImage,
     delta: MetadataDelta,
+    barrier: MetadataBarrier,
 
     gateway: Gateway,
     links: Mutex<Links<Pending>>,
@@ -147,8 +148,7 @@ pub struct Node {
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
     long_responses: LongResponses,
-    validations: Validations,
-    patterns: PatternQueue,
+    worker_queues: long_requests::WorkerQueues,
     recorder: Recorder,
     load: LoadHistory,
     loggers: Loggers,
@@ -365,6 +365,7 @@ impl Node {
         self.catch_up(now);
         if let [first, others @ ..] = &mut self.threads[..] {
             others.iter_mut().for_each(|other| first.0.get_mut().agenda.append(&mut other.0.get_mut().agenda));
+            first.0.get_mut().resumed_work = Default::default();
         }
         self.check_clocks(now);
         self.replay_if_due(now);
@@ -386,6 +387,7 @@ impl Node {
             busy |= self.drive_quorum(now);
             busy |= self.drive_controller(now);
             busy |= self.drain_loopback(now);
+            busy |= self.drive_barrier(now);
             busy |= self.drive_broker(now);
             busy |= self.remote_logs.next_deadline() <= now.mono_ms && self.drive_remote_logs(now);
             busy |= self.mirrors.next_deadline() <= now.mono_ms && self.drive_mirrors(now);
@@ -396,7 +398,7 @@ impl Node {
             !busy
         });
         self.drive_long_responses(now);
-        if self.validations.next_deadline() <= now.mono_ms {
+        if self.worker_queues.next_deadline() <= now.mono_ms {
             self.begin_validation_steps(now);
         }
         self.poll_shutdown(now);
@@ -462,7 +464,7 @@ impl Node {
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
         at = at.min(self.health.next_deadline()).min(self.shares.next_deadline());
         let at = at.min(self.remote_logs.next_deadline()).min(self.long_responses.next_deadline());
-        at.min(self.validations.next_deadline()).min(self.shutdown_deadline())
+        at.min(self.worker_queues.next_deadline()).min(self.barrier.next_deadline()).min(self.shutdown_deadline())
     }
 
     pub fn take_effects(&self) -> Vec<Effect> {

@@ -73,10 +73,8 @@ pub(super) enum ControllerRequest {
     AssignDirectories(Vec<(PartitionKey, Uuid)>),
     /// `/can-stop` needs to know which voters have caught up.
     DescribeQuorum,
-    /// Held requests need to know whether this broker's metadata are current.
+    /// It shows whether this broker's metadata are current.
     MetadataBarrier,
-    /// New share groups need to know that too.
-    MetadataEnd,
     Forward(Box<Forward>),
     Mirrors(ResponseSlot),
 }
@@ -317,12 +315,7 @@ impl Node {
             }
             ControllerRequest::MetadataBarrier => {
                 let response = decode_all(body, version);
-                self.holds.on_barrier_response(response.as_ref().ok(), now);
-                response.map(drop)
-            }
-            ControllerRequest::MetadataEnd => {
-                let response = decode_all(body, version);
-                self.coordinators.on_metadata_end(response.as_ref().ok(), world);
+                self.barrier.on_response(response.as_ref().ok(), now);
                 response.map(drop)
             }
             ControllerRequest::Mirrors(slot) => return self.mirrors.on_response(slot, Some((version, body))),
@@ -348,11 +341,18 @@ impl Node {
             ControllerRequest::AssignDirectories(_) => self.replicas.on_assignment_failed(world),
             // The check times out by itself.
             ControllerRequest::DescribeQuorum => {}
-            ControllerRequest::MetadataBarrier => self.holds.on_barrier_response(None, now),
-            ControllerRequest::MetadataEnd => self.coordinators.on_metadata_end(None, &world!(self, now)),
+            ControllerRequest::MetadataBarrier => self.barrier.on_response(None, now),
             ControllerRequest::Mirrors(slot) => self.mirrors.on_response(slot, None),
             ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
         }
+    }
+
+    /// Returns whether it has sent a query.
+    pub(super) fn drive_barrier(&mut self, now: Now) -> bool {
+        self.barrier.advance(self.quorum.applied(), now);
+        let Some(query) = self.barrier.poll_query(now) else { return false };
+        self.send_to_controller(ControllerRequest::MetadataBarrier, Outgoing::new(query), now);
+        true
     }
 }
 

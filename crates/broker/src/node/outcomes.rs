@@ -227,9 +227,6 @@ impl Node {
                 Outcome::AllocateProducerIds(request) => {
                     self.send_to_controller(ControllerRequest::AllocateProducerIds, Outgoing::new(request), now);
                 }
-                Outcome::QueryMetadataEnd(request) => {
-                    self.send_to_controller(ControllerRequest::MetadataEnd, Outgoing::new(request), now);
-                }
                 Outcome::CreateInternalTopic(name) => {
                     self.topic_creation.request(vec![name.to_owned()], &self.config);
                     self.send_topic_creations(now);

@@ -8,7 +8,6 @@ use protocol::wire::DecodeError;
 use storage::Payload;
 
 use super::Node;
-use super::outbound::ControllerRequest;
 use super::thread::{Attempt, BlockedRequest};
 use crate::apis;
 use crate::effect::ConnId;
@@ -16,7 +15,6 @@ use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, Req
 use crate::handlers::produce::{Obstacle, Progress};
 use crate::handlers::{Handled, fetch, produce};
 use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
-use crate::links::Outgoing;
 use crate::replicas::Outcome;
 
 /// A longer request of a sliced API is never decoded as a whole.
@@ -272,9 +270,6 @@ impl Node {
 
     #[cold]
     fn release_holds(&mut self, now: Now) -> bool {
-        if let Some(query) = self.holds.poll_barrier(&world!(self, now)) {
-            self.send_to_controller(ControllerRequest::MetadataBarrier, Outgoing::new(query), now);
-        }
         let released = self.holds.release(&self.peers, &mut self.replicas, &self.coordinators, &world!(self, now));
         self.resume_pipelines(&released);
         self.handle_held(released, now)

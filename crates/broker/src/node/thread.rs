@@ -113,7 +113,8 @@ impl<'a> NodeThread<'a> {
         };
         self.carry_out_all(now);
         Ok(result.unwrap_or_else(|obstacle| {
-            let request = BlockedRequest { cx: cx.clone(), frame: OwnedPayload::of(frame), body_at, obstacle };
+            let cx = Context { is_resumed: true, ..cx.clone() };
+            let request = BlockedRequest { cx, frame: OwnedPayload::of(frame), body_at, obstacle };
             self.node.deferred.push(Deferred::Request(Box::new(request)));
             Reply::Later
         }))

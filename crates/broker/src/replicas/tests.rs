@@ -30,7 +30,8 @@ pub(super) fn config(more: &str) -> NodeConfig {
 }
 
 pub(super) fn world<'a>(image: &'a MetadataImage, config: &'a NodeConfig, ms: i64) -> World<'a> {
-    World { image, offset: Offset(0), config, broker: None, is_active_controller: false, now: at(ms) }
+    let barrier = Box::leak(Box::default());
+    World { image, offset: Offset(0), config, broker: None, is_active_controller: false, barrier, now: at(ms) }
 }
 
 /// Returns one partition for each ISR. Broker 1 leads them.

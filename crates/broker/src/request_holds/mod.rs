@@ -13,13 +13,15 @@ use crate::coordinators::{Coordinators, PREREQUISITE_WAIT_MS, Prerequisite};
 use crate::effect::ConnId;
 use crate::gateway::{Context, Gateway, HeldRequest, RequestFrame};
 use crate::limits::{ClientKey, MemoryLedger};
-use crate::metadata_barrier::MetadataBarrier;
 use crate::peers::{Doubt, Peers};
 use crate::replicas::Replicas;
 use crate::world::World;
 use partitions::{Exemptions, PartitionWait};
 
 pub(crate) use partitions::{AckPolicy, PartitionRef};
+
+/// A turn releases no further produce request of a client once it has released this much.
+const TURN_PRODUCE_BYTES: usize = 512 << 10;
 
 enum Condition {
     /// This broker has not joined the cluster yet.
@@ -63,14 +65,15 @@ pub(crate) struct RequestHolds {
     awaiting_result: BTreeMap<ConnId, HeldRequest>,
     /// The clients that have had their turn in this turn of the node.
     served: BTreeSet<ClientKey>,
+    /// The bytes of each client's produce requests that this turn has released.
+    produced: BTreeMap<ClientKey, usize>,
     depends_on_traffic: bool,
     exemptions: Exemptions,
-    barrier: MetadataBarrier,
 }
 
 impl RequestHolds {
     pub fn next_deadline(&self) -> i64 {
-        self.held.iter().map(|hold| hold.deadline_ms).min().map_or(i64::MAX, |ms| ms.min(self.barrier.next_deadline()))
+        self.held.iter().map(|hold| hold.deadline_ms).min().unwrap_or(i64::MAX)
     }
 
     /// Whether [`RequestHolds::release`] has anything to check.
@@ -150,10 +153,11 @@ impl RequestHolds {
 
     pub fn begin_turn(&mut self) {
         self.served.clear();
+        self.produced.clear();
     }
 
     /// Returns the requests that have no reason or no time left to wait. The gateway does not time their handlers, so a client gets one
-    /// in each turn of the node, besides its produce requests.
+    /// in each turn of the node, besides [`TURN_PRODUCE_BYTES`] of produce requests.
     #[cold]
     pub fn release(
         &mut self,
@@ -163,7 +167,7 @@ impl RequestHolds {
         world: &World<'_>,
     ) -> Vec<HeldRequest> {
         self.depends_on_traffic = false;
-        self.release_if(|holds, Hold { request, condition, deadline_ms, is_over, .. }| {
+        self.release_if(|holds, Hold { request, condition, deadline_ms, is_over, bytes }| {
             let until_ms = match condition {
                 _ if *is_over => None,
                 Condition::Startup => Some(*deadline_ms),
@@ -173,8 +177,16 @@ impl RequestHolds {
             };
             *deadline_ms = until_ms.unwrap_or(i64::MIN);
             *is_over = *deadline_ms <= world.now.mono_ms;
-            *is_over && (request.cx.reply.key == ApiKey::Produce || holds.served.insert(request.cx.client_key()))
+            *is_over && holds.take_turn(&request.cx, *bytes)
         })
+    }
+
+    fn take_turn(&mut self, cx: &Context, bytes: usize) -> bool {
+        if cx.reply.key != ApiKey::Produce {
+            return self.served.insert(cx.client_key());
+        }
+        let produced = self.produced.entry(cx.client_key()).or_default();
+        std::mem::replace(produced, *produced + bytes) < TURN_PRODUCE_BYTES
     }
 
     fn release_if(&mut self, mut is_over: impl FnMut(&mut Self, &mut Hold) -> bool) -> Vec<HeldRequest> {

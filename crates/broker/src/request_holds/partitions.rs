@@ -10,7 +10,6 @@ use std::collections::{BTreeSet, VecDeque};
 
 use protocol::PartitionKey;
 use protocol::api::ApiKey;
-use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use protocol::time::Now;
 
 use super::{Condition, RequestHolds};
@@ -144,12 +143,17 @@ impl RequestHolds {
         partitions: impl IntoIterator<Item = PartitionRef>,
         world: &World<'_>,
     ) -> bool {
-        self.hold_frame_for_metadata(cx, RequestFrame::of_body(body), partitions, world)
+        self.hold_for_unknown(cx, RequestFrame::of_body(body), partitions, world)
     }
 
-    /// Does the same for a handler that also needs the request's header.
+    /// Holds a request until this broker's metadata are current. Returns whether it did.
     #[cold]
-    pub fn hold_frame_for_metadata(
+    pub fn hold_for_barrier(&mut self, cx: &Context, frame: RequestFrame<'_>, world: &World<'_>) -> bool {
+        // No topic has an empty name.
+        self.hold_for_unknown(cx, frame, [PartitionRef::named("", 0)], world)
+    }
+
+    fn hold_for_unknown(
         &mut self,
         cx: &Context,
         frame: RequestFrame<'_>,
@@ -215,17 +219,10 @@ impl RequestHolds {
     }
 
     /// Returns a hold without partitions, or `None` if the request may not wait.
-    fn begin(
-        &mut self,
-        cx: &Context,
-        need: Need,
-        timeout_ms: i64,
-        world: &World<'_>,
-    ) -> Option<(ConnId, PartitionWait)> {
+    fn begin(&self, cx: &Context, need: Need, timeout_ms: i64, world: &World<'_>) -> Option<(ConnId, PartitionWait)> {
         let conn =
             cx.reply.to.conn().filter(|_| cx.kind == ListenerKind::Broker && !cx.has_waited && timeout_ms > 0)?;
-        self.barrier.advance(world.offset, world.now);
-        let (ticket, since_ms) = (self.barrier.next_ticket(), world.now.mono_ms);
+        let (ticket, since_ms) = (world.barrier.next_ticket(), world.now.mono_ms);
         Some((conn, PartitionWait { need, partitions: Vec::new(), cursor: 0, ticket, since_ms, timeout_ms }))
     }
 
@@ -240,7 +237,7 @@ impl RequestHolds {
     ) -> bool {
         let Some(until_ms) = limits.first().map(|(limit_ms, _)| wait.until_ms(*limit_ms)) else { return false };
         wait.partitions = limits.into_iter().map(|(_, partition)| partition).collect();
-        let (need, ticket) = (wait.need, wait.ticket);
+        let need = wait.need;
         let is_unknown = |partition| known_key(partition, world).is_none();
         let needs_barrier =
             !world.is_active_controller && (wait.need == Need::Assignment || wait.partitions.iter().any(is_unknown));
@@ -248,7 +245,7 @@ impl RequestHolds {
             return false;
         }
         if needs_barrier {
-            self.barrier.request(ticket);
+            world.barrier.request();
         }
         // The next check finds out whether the request waits for its disk.
         self.depends_on_traffic |= matches!(need, Need::Leader { .. });
@@ -277,9 +274,8 @@ impl RequestHolds {
 
     fn barrier_limit_ms(&self, wait: &PartitionWait, world: &World<'_>) -> i64 {
         match wait.need {
-            // No client has newer metadata than the active controller.
-            _ if world.is_active_controller || self.barrier.has_passed(wait.ticket) => 0,
-            _ if self.barrier.is_responsive(world.now) => BARRIER_MS,
+            _ if world.is_current(wait.ticket) => 0,
+            _ if world.barrier.is_responsive(world.now) => BARRIER_MS,
             // A refusal may lose records, so a producer waits briefly even without an answer from the controller.
             Need::Leader { .. } => STALE_METADATA_HOLD_MS,
             Need::Metadata | Need::Log | Need::Assignment => 0,
@@ -313,18 +309,6 @@ impl RequestHolds {
             }
         }
         None
-    }
-
-    /// Returns a query for the active controller if one is due. Its result goes to [`RequestHolds::on_barrier_response`].
-    #[cold]
-    pub fn poll_barrier(&mut self, world: &World<'_>) -> Option<DescribeQuorumRequest<'static>> {
-        self.barrier.advance(world.offset, world.now);
-        self.barrier.poll_query(world.now)
-    }
-
-    /// `response` is `None` if the query failed.
-    pub fn on_barrier_response(&mut self, response: Option<&DescribeQuorumResponse<'_>>, now: Now) {
-        self.barrier.on_response(response, now);
     }
 }
 

@@ -17,15 +17,19 @@ use super::lease::Lease;
 use super::reading::LogReader;
 use super::{CacheKey, GroupSettings, OperationKind, Outcome, RequestId, SharePartitions, Timer};
 use crate::limits::ClientKey;
+use crate::metadata_barrier::Ticket;
 use crate::replicas::{ReadQuery, Replicas};
 use crate::status::RecentValues;
 use crate::world::World;
+
+/// A partition without a start offset waits at most this long for current metadata. That covers a failover by session timeout.
+const BARRIER_WAIT_MS: i64 = 15_000;
 
 enum Stage {
     /// The share coordinator reads the stored state.
     Reading,
     /// The state has no start offset. A new leader knows its latest offset only once its followers have fetched.
-    Resetting(StoredState),
+    Resetting(StoredState, Ticket),
     /// A worker searches the start offset by time. The number is the log's end before that search.
     Searching(StoredState, Offset),
     Active(SharePartition),
@@ -104,6 +108,14 @@ impl CachedPartition {
             if range.offsets.start == self.start_since.0 {
                 self.start_since.1 = now_ms;
             }
+        }
+    }
+
+    /// Sets its timer, unless that is due earlier.
+    fn wake_at(&mut self, key: CacheKey, deadline_ms: i64, timers: &mut BTreeSet<(i64, Timer)>) {
+        if deadline_ms < self.timer_ms {
+            timers.remove(&(std::mem::replace(&mut self.timer_ms, deadline_ms), Timer::Partition(key)));
+            timers.insert((deadline_ms, Timer::Partition(key)));
         }
     }
 
@@ -197,7 +209,8 @@ impl SharePartitions {
         match result {
             Ok(stored) if stored.start_offset.is_known() => self.activate(key, &stored, stored.start_offset, world),
             Ok(stored) => {
-                self.partitions.entry(key).and_modify(|cached| cached.stage = Stage::Resetting(stored));
+                let stage = Stage::Resetting(stored, world.barrier.next_ticket());
+                self.partitions.entry(key).and_modify(|cached| cached.stage = stage);
                 self.due.insert(key);
             }
             Err(code) => {
@@ -208,15 +221,26 @@ impl SharePartitions {
     }
 
     /// Applies `share.auto.offset.reset`.
+    // DIFFERS: a Kafka leader that has not heard of a confirmed `earliest` yet makes the group skip its backlog. Zwirn skips records
+    // only after it has checked that its metadata are current.
     fn reset_start(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
-        let Stage::Resetting(stored) = &cached.stage else { return };
-        let (stored, reset) = (stored.clone(), self.groups[&key.1].settings.offset_reset);
+        let Stage::Resetting(stored, ticket) = &cached.stage else { return };
+        cached.latest_at_load = cached.latest_at_load.or_else(|| offset_of(partition, TimestampQuery::Latest));
+        let waited_ms = world.now.mono_ms - cached.start_since.1;
+        let reset = self.groups[&key.1].settings.offset_reset;
         let found = match reset {
             OffsetReset::Earliest => offset_of(partition, TimestampQuery::Earliest),
-            _ => cached.latest_at_load.or_else(|| offset_of(partition, TimestampQuery::Latest)),
+            _ if world.is_current(*ticket) || world.barrier.is_denied() || waited_ms >= BARRIER_WAIT_MS => {
+                cached.latest_at_load
+            }
+            _ => {
+                world.barrier.request();
+                return cached.wake_at(key, world.now.mono_ms + waited_ms.clamp(2, 500), &mut self.timers);
+            }
         };
         let Some(offset) = found else { return };
+        let stored = stored.clone();
         let OffsetReset::ByDuration { ms } = reset else { return self.activate(key, &stored, offset, world) };
         cached.stage = Stage::Searching(stored, offset);
         let (search, client) = (ReadQuery::Search(Some(world.now.wall_ms.saturating_sub(ms).max(0))), cached.client);
@@ -333,10 +357,7 @@ impl SharePartitions {
         let Some(state) = cached.state_mut() else { return };
         let (outputs, start) = (state.take_outputs(), state.in_flight().start);
         let deadline_ms = deadline_ms.min(state.next_deadline());
-        if deadline_ms < cached.timer_ms {
-            self.timers.remove(&(std::mem::replace(&mut cached.timer_ms, deadline_ms), Timer::Partition(key)));
-            self.timers.insert((deadline_ms, Timer::Partition(key)));
-        }
+        cached.wake_at(key, deadline_ms, &mut self.timers);
         if cached.start_since.0 != start {
             cached.start_since = (start, world.now.mono_ms);
         }

@@ -144,3 +144,39 @@ fn requests_that_shrink_on_a_worker_wait_for_a_congested_disk_like_any_other() {
     let (_, response) = decode_response::<ProduceRequest<'_>>(&cluster.answers[&later][0], 13).unwrap();
     assert_eq!(response.responses[0].partition_responses[0].base_offset, 3, "a small request does not overtake them");
 }
+
+#[test]
+fn requests_that_resume_together_share_one_allowance() {
+    let (mut cluster, _) = small_node();
+    cluster.new_logs = Some(Vec::new());
+    let topic = cluster.create_topic(1, "new", 1, 1);
+    let connections = [1, 1, 1, 1, 1, 2].map(|host| {
+        cluster.reconnect_from(host);
+        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(2)]))
+    });
+    cluster.run(100);
+    cluster.finish_new_logs();
+    cluster.run(500);
+    assert_eq!(connections.map(|conn| errors_of(&cluster, conn)), [[ErrorCode::None]; 6]);
+    let (_, last) = decode_response::<ProduceRequest<'_>>(&cluster.answers[&connections[5]][0], 13).unwrap();
+    assert!(last.responses[0].partition_responses[0].base_offset < 4, "the clients take turns on the workers");
+}
+
+#[test]
+fn requests_without_acknowledgement_outlast_their_connections() {
+    let (mut cluster, _) = small_node();
+    // The requests wait for the log, so that all of them reach the workers' queue at once.
+    cluster.new_logs = Some(Vec::new());
+    let (topic, batch) = (cluster.create_topic(1, "new", 1, 1), [zeros(4)]);
+    for _ in 0..100 {
+        cluster.reconnect_from(1);
+        let conn = cluster.send(1, ApiKey::Produce, 13, &ProduceRequest { acks: 0, ..producing(topic, &batch) });
+        cluster.settle();
+        let now = cluster.now;
+        cluster.node(1).unwrap().closed(conn, now);
+    }
+    cluster.finish_new_logs();
+    cluster.run(500);
+    cluster.reconnect_from(1);
+    assert_eq!(cluster.produce(1, topic, "last"), (ErrorCode::None, 100));
+}

@@ -57,45 +57,91 @@ fn a_new_group_waits_for_the_log_of_a_new_partition() {
     assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(0, 0, 1)]);
 }
 
-#[test]
-fn a_coordinator_with_stale_metadata_learns_of_a_new_groups_topic_and_setting() {
-    let settings = "offsets.topic.num.partitions=3\nshare.coordinator.state.topic.replication.factor=3\n";
-    let (mut cluster, _) = queue_with(3, settings, 1, &[]);
-    let offsets = cluster.node(1).expect("it runs").image().topic_ids["__consumer_offsets"];
-    let controller = cluster.active_controller();
-    // The hashes of these names are consecutive.
-    let homes = ["c", "d", "e"]
-        .into_iter()
-        .zip(0..)
-        .map(|(group, index)| (group, cluster.node(1).unwrap().image().partition(offsets, index).unwrap().leader.0));
-    let (group, coordinator) = homes.into_iter().find(|(_, home)| ![1, controller].contains(home)).unwrap();
-    let old = cluster.create_topic_on(&[coordinator], "old");
-    cluster.append(old, 0);
-    cluster.set_route(coordinator, controller, Route::SlowController(200));
-    cluster.run(500);
-    let join = |topic| ShareGroupHeartbeatRequest { group_id: group.into(), ..joining("a", &[topic]) };
-    let start_offsets = |cluster: &mut Cluster, topic| {
-        let request = ReadShareGroupStateSummaryRequest {
-            group_id: group.into(),
-            topics: vec![ReadStateSummaryData {
-                topic_id: topic,
-                partitions: vec![Default::default()],
-                ..Default::default()
-            }],
-            ..Default::default()
-        };
-        let state = cluster.node(1).unwrap().image().topic_ids["__share_group_state"];
-        let response = cluster.ask(cluster.leader(state), ApiKey::ReadShareGroupStateSummary, 0, &request);
+/// A cluster in which one broker hears from the controller late.
+struct Lagging {
+    cluster: Cluster,
+    controller: i32,
+    broker: i32,
+    /// The lagging broker coordinates the first group, and not the second.
+    groups: [(&'static str, i32); 2],
+}
+
+impl Lagging {
+    /// The lagging broker leads the topic `old`, which has one record.
+    fn new(lag_ms: i64) -> (Lagging, Uuid) {
+        let settings = "offsets.topic.num.partitions=3\nshare.coordinator.state.topic.replication.factor=3\n";
+        let (mut cluster, _) = queue_with(3, settings, 1, &[]);
+        let controller = cluster.active_controller();
+        let image = cluster.node(1).expect("it runs").image();
+        let leader = |name, index| image.partition(image.topic_ids[name], index).unwrap().leader.0;
+        let broker = (2..=3).find(|id| *id != controller).unwrap();
+        // The hashes of these names are consecutive.
+        let homes = [("c", 0), ("d", 1), ("e", 2)].map(|(group, index)| (group, leader("__consumer_offsets", index)));
+        let groups = [true, false].map(|lags| homes.into_iter().find(|(_, home)| (*home == broker) == lags).unwrap());
+        let old = cluster.create_topic_on(&[broker], "old");
+        cluster.append(old, 0);
+        cluster.set_route(broker, controller, Route::SlowController(lag_ms));
+        cluster.run(500);
+        (Lagging { cluster, controller, broker, groups }, old)
+    }
+
+    /// Subscribes, and returns the start offset that the group has stored a little later.
+    fn subscribe(&mut self, (group, coordinator): (&'static str, i32), name: &'static str, topic: Uuid) -> Option<i64> {
+        let join = ShareGroupHeartbeatRequest { group_id: group.into(), ..joining("a", &[name]) };
+        self.cluster.ask(coordinator, ApiKey::ShareGroupHeartbeat, 1, &join);
+        self.cluster.run(2_500);
+        let partitions = vec![Default::default()];
+        let topics = vec![ReadStateSummaryData { topic_id: topic, partitions, ..Default::default() }];
+        let request = ReadShareGroupStateSummaryRequest { group_id: group.into(), topics, ..Default::default() };
+        let state = self.cluster.node(1).unwrap().image().topic_ids["__share_group_state"];
+        let response = self.cluster.ask(self.cluster.leader(state), ApiKey::ReadShareGroupStateSummary, 0, &request);
         let (_, response) = decode_response::<ReadShareGroupStateSummaryRequest<'_>>(&response, 0).unwrap();
         let summary = &response.results[0].partitions[0];
         (summary.state_epoch > 0).then_some(summary.start_offset)
-    };
-    let new = cluster.create_topic_with(controller, "new", 1, 1, &[]);
-    cluster.ask(coordinator, ApiKey::ShareGroupHeartbeat, 1, &join("new"));
-    cluster.run(2_500);
-    assert_eq!(start_offsets(&mut cluster, new), Some(0));
-    cluster.set_configs(GROUP, group, &[("share.auto.offset.reset", "earliest")]);
-    cluster.ask(coordinator, ApiKey::ShareGroupHeartbeat, 1, &join("old"));
-    cluster.run(2_500);
-    assert_eq!(start_offsets(&mut cluster, old), Some(-1), "the first fetch applies `earliest`");
+    }
+}
+
+#[test]
+fn a_coordinator_with_stale_metadata_learns_of_a_new_groups_topic_and_setting() {
+    let (mut h, old) = Lagging::new(200);
+    let new = h.cluster.create_topic_with(h.controller, "new", 1, 1, &[]);
+    assert_eq!(h.subscribe(h.groups[0], "new", new), Some(0));
+    // The heartbeat does not wait that long.
+    h.cluster.set_route(h.broker, h.controller, Route::SlowController(800));
+    h.cluster.run(600);
+    h.cluster.set_configs(GROUP, h.groups[0].0, &[("share.auto.offset.reset", "earliest")]);
+    assert_eq!(h.subscribe(h.groups[0], "old", old), Some(-1), "the first fetch applies `earliest`");
+}
+
+#[test]
+fn a_stale_coordinator_or_leader_does_not_mistake_a_deleted_topic_for_its_successor() {
+    for lagging_role in 0..2 {
+        let (mut h, _) = Lagging::new(200);
+        h.cluster.delete_topic(h.controller, "old");
+        let assignment =
+            create_topics_request::CreatableReplicaAssignment { broker_ids: vec![h.broker], ..Default::default() };
+        let (name, assignments) = ("old".into(), vec![assignment]);
+        let topic =
+            CreatableTopic { name, num_partitions: -1, replication_factor: -1, assignments, ..Default::default() };
+        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() };
+        let bytes = h.cluster.ask(h.controller, ApiKey::CreateTopics, 7, &request);
+        let new = decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes").1.topics[0].topic_id;
+        assert_eq!(h.subscribe(h.groups[lagging_role], "old", new), Some(0), "role {lagging_role}");
+    }
+}
+
+#[test]
+fn a_leader_with_stale_metadata_does_not_skip_the_backlog_of_a_group_that_starts_at_the_earliest_offset() {
+    let (mut h, old) = Lagging::new(0);
+    h.cluster.set_route(h.broker, h.controller, Route::SlowController(1_500));
+    h.cluster.run(600);
+    h.cluster.set_configs(GROUP, "g", &[("share.auto.offset.reset", "earliest")]);
+    let image = h.cluster.node(1).expect("it runs").image();
+    let coordinator = image.partition(image.topic_ids["__consumer_offsets"], 1).unwrap().leader.0;
+    assert_ne!(coordinator, h.broker);
+    h.cluster.ask(coordinator, ApiKey::ShareGroupHeartbeat, 1, &joining("a", &["old"]));
+    h.cluster.run(100);
+    let mut consumer = h.cluster.share_consumer("a", old);
+    h.cluster.send_share_fetch(&mut consumer, 9, &[], 9_000);
+    assert_eq!(h.cluster.await_share_fetch(&consumer).acquired, [(0, 0, 1)]);
 }

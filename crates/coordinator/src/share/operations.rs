@@ -124,19 +124,21 @@ impl ShareGroup {
         if std::mem::take(&mut self.must_fence) {
             self.bump_epoch(self.metadata_hash);
         }
-        let StatePartitions { initialized, deleting, .. } = &self.partitions;
+        let StatePartitions { initializing, initialized, deleting } = &self.partitions;
         let replaces_state = offsets
             .keys()
             .any(|key| initialized.has(key.topic_id, key.partition) || deleting.contains_key(&key.topic_id));
-        let mut next = self.partitions.clone();
+        let request = |(key, start_offset): (&PartitionKey, &Offset)| {
+            let is_repeated = purpose == Purpose::Subscribe && initializing.has(key.topic_id, key.partition);
+            (*key, StateRequest::Initialize { state_epoch: self.epoch, start_offset: *start_offset, is_repeated })
+        };
+        let (requests, mut next) = (offsets.iter().map(request).collect(), self.partitions.clone());
         for key in offsets.keys() {
             next.initializing.insert(key.topic_id, cluster.topic_name(key.topic_id).unwrap_or_default(), key.partition);
             next.deleting.remove(&key.topic_id);
         }
         self.set_partitions(next);
-        let state_epoch = self.epoch;
-        let request = |(key, start_offset)| (key, StateRequest::Initialize { state_epoch, start_offset });
-        let operation = self.begin(offsets.into_iter().map(request).collect(), purpose, replaces_state, cluster, cx);
+        let operation = self.begin(requests, purpose, replaces_state, cluster, cx);
         self.initializers.extend(operation.requests.keys().map(|key| (*key, operation.id)));
         operation
     }

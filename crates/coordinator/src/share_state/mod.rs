@@ -180,8 +180,12 @@ impl ShareStateShard {
 
     fn apply(&mut self, key: &SharePartitionKey, request: &StateRequest, now: Now) -> StateResponse {
         match request {
-            StateRequest::Initialize { state_epoch, start_offset } => {
-                self.initialize(key, *state_epoch, *start_offset, now)
+            StateRequest::Initialize { state_epoch, start_offset, is_repeated } => {
+                match self.states.get(key).filter(|state| *is_repeated && state.start_offset.is_known()) {
+                    Some(state) if state.state_epoch == *state_epoch => {}
+                    Some(state) => self.initialize(key, *state_epoch, state.start_offset, now),
+                    None => self.initialize(key, *state_epoch, *start_offset, now),
+                }
             }
             StateRequest::Read { leader_epoch } => return StateResponse::State(self.read(key, *leader_epoch, now)),
             StateRequest::Write(write) => self.write(key, write, now),

@@ -104,7 +104,7 @@ fn batch(first: i64, last: i64, delivery_state: i8, delivery_count: i16) -> Stat
 }
 
 fn initialize(state_epoch: i32, start_offset: i64) -> StateRequest {
-    StateRequest::Initialize { state_epoch, start_offset: Offset(start_offset) }
+    StateRequest::Initialize { state_epoch, start_offset: Offset(start_offset), is_repeated: false }
 }
 
 fn write(leader_epoch: i32, start_offset: i64, batches: &[StateBatch]) -> StateWrite {
@@ -246,6 +246,20 @@ fn a_read_fences_the_previous_leader_at_every_later_coordinator() {
     assert_eq!(h.call(0, StateRequest::Write(write(3, 9, &[]))), Err(ErrorCode::FencedLeaderEpoch));
     h.call(0, initialize(2, 0)).unwrap();
     assert_eq!(h.call(0, StateRequest::Write(write(4, 9, &[]))), Err(ErrorCode::FencedStateEpoch));
+}
+
+#[test]
+fn a_repeated_initialization_keeps_a_stored_start_offset() {
+    let mut h = Harness::new();
+    let repeated = StateRequest::Initialize { state_epoch: 2, start_offset: Offset(9), is_repeated: true };
+    h.call(0, initialize(1, 3)).unwrap();
+    h.call(1, initialize(1, -1)).unwrap();
+    (0..2).for_each(|partition| _ = h.call(partition, repeated.clone()).unwrap());
+    assert_eq!([h.read(0, 0).0, h.read(1, 0).0], [3, 9]);
+    // A late copy of that request undoes no acknowledgement.
+    h.call(0, StateRequest::Write(StateWrite { state_epoch: 2, ..write(0, 4, &[batch(6, 6, 2, 1)]) })).unwrap();
+    h.call(0, repeated).unwrap();
+    assert_eq!(h.read(0, 0), (4, vec![batch(6, 6, 2, 1)]));
 }
 
 #[test]

@@ -111,6 +111,8 @@ pub enum StateRequest {
     Initialize {
         state_epoch: i32,
         start_offset: Offset,
+        /// The group repeats an interrupted subscription. A start offset that the first attempt has stored stays.
+        is_repeated: bool,
     },
     /// A read also fences the leaders of earlier epochs.
     Read {

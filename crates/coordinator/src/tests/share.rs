@@ -68,7 +68,7 @@ impl Harness {
 /// The state epochs and start offsets of an initialization.
 fn initializations(operation: &StateOperation) -> Vec<(i32, i64)> {
     let fields = |request: &StateRequest| match request {
-        StateRequest::Initialize { state_epoch, start_offset } => (*state_epoch, start_offset.0),
+        StateRequest::Initialize { state_epoch, start_offset, .. } => (*state_epoch, start_offset.0),
         other => panic!("{other:?} is no initialization"),
     };
     operation.requests.values().map(fields).collect()
@@ -88,6 +88,7 @@ fn a_failed_or_interrupted_initialization_is_repeated_with_a_higher_state_epoch(
     assert!(!h.shard.awaits(&second));
     let third = h.share_heartbeat("a", 2).operation.expect("the next coordinator repeats it");
     assert_eq!(initializations(&third), [(4, -1), (4, -1)]);
+    assert!(third.requests.values().all(|r| matches!(r, StateRequest::Initialize { is_repeated: true, .. })));
     assert_eq!(h.share_assignment("a"), []);
     h.complete(third);
     assert_eq!(h.share_assignment("a"), [0, 1]);

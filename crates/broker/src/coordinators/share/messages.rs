@@ -17,6 +17,8 @@ use crate::links::Outgoing;
 /// In ReadShareGroupStateSummary, this field makes the partitions' leader drop the group's cached state. That API needs
 /// CLUSTER_ACTION, and changes nothing at a broker that ignores the field.
 const UNLOAD_TAG: u32 = chronicle::TAG + 18;
+/// This field marks the partitions of InitializeShareGroupState whose initialization is repeated. Apache Kafka ignores it.
+const REPEATED_TAG: u32 = chronicle::TAG + 22;
 
 /// The items of a message, each with its topic id and partition.
 pub(crate) type Items<T> = Vec<(Uuid, i32, T)>;
@@ -68,8 +70,11 @@ pub(super) fn build_request(api: ApiKey, group: &str, items: &[(Uuid, i32, &Stat
         ApiKey::InitializeShareGroupState => request!(
             InitializeShareGroupStateRequest,
             initialize_share_group_state_request::InitializeStateData,
-            |out, item| if let StateRequest::Initialize { state_epoch, start_offset } = item {
+            |out, item| if let StateRequest::Initialize { state_epoch, start_offset, is_repeated } = item {
                 (out.state_epoch, out.start_offset) = (*state_epoch, start_offset.0);
+                if *is_repeated {
+                    out.unknown_tags = UnknownTags::one(REPEATED_TAG, &[]);
+                }
             }
         ),
         ApiKey::ReadShareGroupState => {
@@ -134,7 +139,8 @@ pub(crate) fn parse_request(cx: &Context, body: &[u8]) -> Result<(Arc<str>, Item
     Ok(match cx.reply.key {
         ApiKey::InitializeShareGroupState => parse!(InitializeShareGroupStateRequest, |p| StateRequest::Initialize {
             state_epoch: p.state_epoch,
-            start_offset: Offset(p.start_offset)
+            start_offset: Offset(p.start_offset),
+            is_repeated: p.unknown_tags.contains(REPEATED_TAG),
         }),
         ApiKey::ReadShareGroupState => {
             parse!(ReadShareGroupStateRequest, |p| StateRequest::Read { leader_epoch: LeaderEpoch(p.leader_epoch) })

@@ -156,7 +156,7 @@ impl Coordinators {
             Err(_) => ErrorCode::NetworkException,
         };
         let ends = end_offsets_in(response.ok(), world);
-        description.set_lags(query.leader, |key| ends.get(&key).copied().unwrap_or(Err(missing)));
+        description.set_lags(query.leader, |key| ends.get(&key).map_or(Err(missing), |end| end.offset));
         description.left -= 1;
         self.maybe_finish_description(query.description);
     }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use coordinator::share_state::{SharePartitionKey, StateRequest};
 use coordinator::{ShareHeartbeat, StateOperation};
 use protocol::error::ErrorCode;
-use protocol::messages::DescribeQuorumResponse;
 use protocol::{NodeId, Offset, PartitionKey};
 
 use super::messages::build_unload_request;
@@ -65,12 +64,6 @@ impl Coordinators {
         world: &World<'_>,
     ) {
         let ready = self.share.start_offsets.on_ends(query, response, world);
-        self.start_initializations(ready);
-    }
-
-    /// Takes the result of [`Outcome::QueryMetadataEnd`](crate::coordinators::Outcome).
-    pub fn on_metadata_end(&mut self, response: Option<&DescribeQuorumResponse<'_>>, world: &World<'_>) {
-        let ready = self.share.start_offsets.on_barrier(response, world);
         self.start_initializations(ready);
     }
 

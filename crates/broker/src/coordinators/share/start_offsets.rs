@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator::StateOperation;
 use coordinator::share_state::StateRequest;
 use metadata::config::OffsetReset;
-use protocol::messages::DescribeQuorumResponse;
 use protocol::{NodeId, Offset, PartitionKey};
 
 use crate::coordinators::remote_offsets::{end_offset_requests, end_offsets_in};
 use crate::coordinators::{CoordinatorOp, Outcome, offset_reset_of};
-use crate::metadata_barrier::{MetadataBarrier, Ticket};
+use crate::metadata_barrier::Ticket;
 use crate::world::World;
 
 /// A group waits at most this long, so that a frozen leader does not delay its other partitions. A partition that has no offset by then gets
@@ -44,7 +43,6 @@ struct Search {
 pub(super) struct StartOffsets {
     id_next: u64,
     searches: BTreeMap<u64, Search>,
-    barrier: MetadataBarrier,
     retry_ms: i64,
 }
 
@@ -68,7 +66,7 @@ impl StartOffsets {
         if missing.is_empty() || !starts_at_end(&operation, world) {
             return Some(operation);
         }
-        let (id, ticket, deadline_ms) = (self.id_next, self.barrier.next_ticket(), world.now.mono_ms + WAIT_MS);
+        let (id, ticket, deadline_ms) = (self.id_next, world.barrier.next_ticket(), world.now.mono_ms + WAIT_MS);
         self.id_next += 1;
         let search = Search { operation, missing, ends: Vec::new(), asked: BTreeSet::new(), ticket, deadline_ms };
         self.searches.insert(id, search);
@@ -81,7 +79,8 @@ impl StartOffsets {
             return Vec::new();
         }
         self.retry_ms = world.now.mono_ms + RETRY_MS;
-        let finished = self.finish_all(world);
+        let ids = Vec::from_iter(self.searches.keys().copied());
+        let finished = ids.into_iter().filter_map(|id| self.finish(id, world)).collect();
         Vec::from_iter(self.searches.keys().copied()).into_iter().for_each(|id| self.ask(id, world, out));
         finished
     }
@@ -95,18 +94,15 @@ impl StartOffsets {
     ) -> Option<StateOperation> {
         let search = self.searches.get_mut(&query.search)?;
         search.asked.remove(&query.leader);
-        let ends = end_offsets_in(response, world).into_iter().filter_map(|(key, end)| Some((key, end.ok()?)));
-        search.ends.extend(ends.filter(|(key, end)| end.is_known() && search.missing.remove(key)));
+        for (key, end) in end_offsets_in(response, world) {
+            match end.offset {
+                // The end may be that of a deleted topic of the same name, so the first fetch has to take it.
+                _ if !end.has_topic_id => _ = search.missing.remove(&key),
+                Ok(offset) if offset.is_known() && search.missing.remove(&key) => search.ends.push((key, offset)),
+                _ => {}
+            }
+        }
         self.finish(query.search, world)
-    }
-
-    pub fn on_barrier(
-        &mut self,
-        response: Option<&DescribeQuorumResponse<'_>>,
-        world: &World<'_>,
-    ) -> Vec<StateOperation> {
-        self.barrier.on_response(response, world.now);
-        self.finish_all(world)
     }
 
     /// Ends a group's searches without their offsets.
@@ -115,18 +111,12 @@ impl StartOffsets {
         searches.map(|(_, search)| search.operation).collect()
     }
 
-    fn is_current(&self, ticket: Ticket, world: &World<'_>) -> bool {
-        world.is_active_controller || self.barrier.has_passed(ticket)
-    }
-
     /// Sends the requests that the search needs and that are not in flight.
     fn ask(&mut self, id: u64, world: &World<'_>, out: &mut Vec<Outcome>) {
-        if !self.is_current(self.searches[&id].ticket, world) {
-            // The query for the search's own ticket may have failed.
-            self.barrier.request(self.barrier.next_ticket());
-            out.extend(self.barrier.poll_query(world.now).map(Outcome::QueryMetadataEnd));
+        let Search { missing, asked, ticket, .. } = self.searches.get_mut(&id).expect("the caller has a search");
+        if !world.is_current(*ticket) {
+            world.barrier.request();
         }
-        let Search { missing, asked, .. } = self.searches.get_mut(&id).expect("the caller has a search");
         let led =
             missing.iter().filter_map(|key| Some((world.image.partition(key.topic_id, key.partition)?.leader, *key)));
         let requests =
@@ -138,14 +128,9 @@ impl StartOffsets {
         }
     }
 
-    fn finish_all(&mut self, world: &World<'_>) -> Vec<StateOperation> {
-        Vec::from_iter(self.searches.keys().copied()).into_iter().filter_map(|id| self.finish(id, world)).collect()
-    }
-
     fn finish(&mut self, id: u64, world: &World<'_>) -> Option<StateOperation> {
-        self.barrier.advance(world.offset, world.now);
         let search = &self.searches[&id];
-        let is_current = self.is_current(search.ticket, world);
+        let is_current = world.is_current(search.ticket);
         if world.now.mono_ms < search.deadline_ms && !(is_current && search.missing.is_empty()) {
             return None;
         }
