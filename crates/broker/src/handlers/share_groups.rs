@@ -90,7 +90,7 @@ pub(crate) fn heartbeat(
     if let Some(response) = coordinator::refuse_invalid_share_heartbeat(&request) {
         return Ok(call.respond(&response));
     }
-    // The group would notice a new or recreated topic only with the next heartbeat, and skip the jobs until then.
+    // A topic that the group notices after its subscription starts at its beginning, so the metadata have to be current.
     let is_subscribing = request.subscribed_topic_names.as_ref().is_some_and(|topics| !topics.is_empty());
     if is_subscribing && holds.hold_for_barrier(call.cx, RequestFrame { frame, body_at }, &world) {
         return Ok(Reply::Later);

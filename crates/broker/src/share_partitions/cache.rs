@@ -22,9 +22,6 @@ use crate::replicas::{ReadQuery, Replicas};
 use crate::status::RecentValues;
 use crate::world::World;
 
-/// A partition without a start offset waits at most this long for current metadata. That covers a failover by session timeout.
-const BARRIER_WAIT_MS: i64 = 15_000;
-
 enum Stage {
     /// The share coordinator reads the stored state.
     Reading,
@@ -227,15 +224,13 @@ impl SharePartitions {
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
         let Stage::Resetting(stored, ticket) = &cached.stage else { return };
         cached.latest_at_load = cached.latest_at_load.or_else(|| offset_of(partition, TimestampQuery::Latest));
-        let waited_ms = world.now.mono_ms - cached.start_since.1;
         let reset = self.groups[&key.1].settings.offset_reset;
         let found = match reset {
             OffsetReset::Earliest => offset_of(partition, TimestampQuery::Earliest),
-            _ if world.is_current(*ticket) || world.barrier.is_denied() || waited_ms >= BARRIER_WAIT_MS => {
-                cached.latest_at_load
-            }
+            _ if world.is_current(*ticket) || world.barrier.is_denied() => cached.latest_at_load,
             _ => {
                 world.barrier.request();
+                let waited_ms = world.now.mono_ms - cached.start_since.1;
                 return cached.wake_at(key, world.now.mono_ms + waited_ms.clamp(2, 500), &mut self.timers);
             }
         };

@@ -104,6 +104,8 @@ pub(crate) struct ShareGroup {
     pub initializers: BTreeMap<PartitionKey, Uuid>,
     /// An initialization has an unknown outcome and may still arrive, so the next one needs a higher state epoch.
     pub must_fence: bool,
+    /// The topics without state that existed when the group subscribed to them. It is `None` until the first heartbeat after a load.
+    pub older_topics: Option<BTreeSet<Uuid>>,
     /// The context's `topics_version` when a heartbeat last found nothing to assign or to initialize.
     pub checked_topics_version: Option<u64>,
     /// The time of the group's timer. It is never later than the end of any session.
@@ -126,6 +128,7 @@ impl ShareGroup {
             operations: BTreeSet::new(),
             initializers: BTreeMap::new(),
             must_fence: false,
+            older_topics: None,
             checked_topics_version: None,
             wake_ms: i64::MAX,
             unwritten: Vec::new(),

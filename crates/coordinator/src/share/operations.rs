@@ -69,12 +69,18 @@ impl ShareGroup {
         cx: &mut Context,
     ) -> Option<StateOperation> {
         let mut offsets = BTreeMap::new();
-        for topic in self.subscribed_topics().into_iter().filter_map(|name| cluster.topic_id(name)) {
+        let topics =
+            BTreeSet::from_iter(self.subscribed_topics().into_iter().filter_map(|name| cluster.topic_id(name)));
+        let older = self.older_topics.as_mut().expect("a heartbeat has noted them");
+        older.retain(|topic| topics.contains(topic) && !self.partitions.initialized.has_topic(*topic));
+        for topic in topics {
             // A partition that is added to a consumed topic starts at its beginning, whatever
             // `share.auto.offset.reset` says (KAFKA-20742).
             // DIFFERS: if a share group's first initialization of a topic is interrupted, Kafka 4.4.0 repeats it with
             // the start offset 0. Zwirn still applies `share.auto.offset.reset`.
-            let start_offset = if self.partitions.initialized.has_topic(topic) { Offset::ZERO } else { Offset::NONE };
+            // DIFFERS: if a topic is created, or created again, after a share group has subscribed to it, Kafka skips the jobs that
+            // arrive before the first fetch. Zwirn starts at the topic's beginning.
+            let start_offset = if older.contains(&topic) { Offset::NONE } else { Offset::ZERO };
             let partitions =
                 (0..cluster.partition_count(topic).unwrap_or(0)).map(|partition| PartitionKey::new(topic, partition));
             let is_missing = |key: &PartitionKey| {

@@ -95,6 +95,21 @@ fn a_failed_or_interrupted_initialization_is_repeated_with_a_higher_state_epoch(
 }
 
 #[test]
+fn a_topic_that_is_newer_than_the_subscription_starts_at_its_beginning() {
+    let starts = |operation: StateOperation| Vec::from_iter(initializations(&operation).into_iter().map(|(_, at)| at));
+    let (mut h, _) = Harness::with_share_topic(1);
+    let first = h.join_share("a");
+    h.complete(first);
+    h.cluster.topics.clear();
+    h.cluster.put(2, "t", 2);
+    assert_eq!(starts(h.join_share("b")), [0, 0], "the topic was created again");
+    ["a", "b"].into_iter().for_each(|member| _ = h.share_heartbeat(member, -1));
+    h.cluster.topics.clear();
+    h.cluster.put(3, "t", 1);
+    assert_eq!(starts(h.join_share("a")), [-1], "nobody was subscribed");
+}
+
+#[test]
 fn a_new_coordinator_neither_rebalances_nor_expires_a_member_early() {
     let (mut h, _) = Harness::with_share_topic(2);
     let operation = h.join_share("a");
