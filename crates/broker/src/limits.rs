@@ -46,6 +46,11 @@ impl MemoryBudget {
         self.0 / 8
     }
 
+    /// The limit for the produce requests that wait for a worker after their connections have closed.
+    pub(crate) fn orphans(self) -> usize {
+        2 * self.requests()
+    }
+
     /// Responses that their clients have not read yet.
     pub fn responses(self) -> usize {
         self.0 / 8
@@ -163,6 +168,7 @@ pub enum Limit {
     Forwards,
     Frames(usize),
     Requests(usize),
+    Orphans(usize),
     Responses(usize),
     Coordinators(usize),
     PendingOffsets(usize),
@@ -197,6 +203,7 @@ impl fmt::Display for Limit {
             Limit::Forwards => return write!(f, "too many of the client's requests wait for the controller"),
             Limit::Frames(bytes) => ("incomplete requests", bytes),
             Limit::Requests(bytes) => ("waiting requests", bytes),
+            Limit::Orphans(bytes) => ("requests whose connections have closed", bytes),
             Limit::Responses(bytes) => ("unread responses", bytes),
             Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
             Limit::PendingOffsets(max) => {

@@ -8,12 +8,12 @@ use protocol::PartitionKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::{BatchValidation, ConnId};
 use crate::handlers::produce::DeferredProduce;
-use crate::limits::ClientKey;
+use crate::limits::{ClientKey, MemoryLedger};
 
-/// Beyond this number of requests, a client loses those whose connections have closed. Their producers send them again.
-const ORPHANS_MAX: usize = 64;
-/// A producer with `acks=0` may close right after it has sent, so a client keeps this many such requests.
-const UNACKNOWLEDGED_ORPHANS_MAX: usize = 4_096;
+/// A client keeps this many orphans that their producers will send again. An orphan is a request whose connection has closed.
+const RETRIED_ORPHANS_MAX: usize = 64;
+/// All clients together keep this many, because a producer with `acks=0` may close right after it has sent.
+const ORPHANS_MAX: usize = 4_096;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
 /// An ordinary request that holds less than this may continue until the others hold four times their limit.
@@ -36,6 +36,8 @@ pub(crate) struct Validations {
     /// Until these times, clients whose requests have grown begin none for a congested log.
     paced_until_ms: BTreeMap<ClientKey, i64>,
     poll_ms: Option<i64>,
+    /// A request has arrived since the orphans were last counted.
+    has_grown: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -108,34 +110,46 @@ impl PoolLoad {
 }
 
 impl Validations {
-    /// Returns the requests that are dropped. `bytes_max` limits a client's requests with `acks=0` whose connections have closed.
-    pub fn add(
-        &mut self,
-        validation: Validation,
-        bytes_max: usize,
-        is_open: impl Fn(ConnId) -> bool,
-    ) -> Vec<Validation> {
-        self.waiting.update(validation.0.cx.client_key(), |queue| {
-            queue.push_back(validation);
-            if queue.len() <= ORPHANS_MAX {
-                return Vec::new();
-            }
-            let (mut count, mut bytes) = (0, 0);
-            let (kept, dropped): (Vec<_>, _) = queue.drain(..).partition(|(request, work)| {
-                let mut has_room = || {
-                    (count, bytes) = (count + 1, bytes + work.frame().len());
-                    count <= UNACKNOWLEDGED_ORPHANS_MAX && bytes <= bytes_max
-                };
-                request.cx.reply.to.conn().is_none_or(&is_open) || (request.acks == 0 && has_room())
-            });
-            *queue = kept.into();
-            dropped
-        })
+    pub fn add(&mut self, validation: Validation) {
+        self.waiting.update(validation.0.cx.client_key(), |queue| queue.push_back(validation));
+        self.has_grown = true;
     }
 
-    /// The time at which [`Validations::begin_step`] may succeed although no step has ended.
+    /// Removes orphans until all together take `bytes_max` at most. The clients that have the most lose their newest ones.
+    pub fn drop_orphans(&mut self, bytes_max: usize, is_open: impl Fn(ConnId) -> bool) -> Vec<Validation> {
+        if !std::mem::take(&mut self.has_grown) {
+            return Vec::new();
+        }
+        let is_orphan = |(request, _): &Validation| !request.cx.reply.to.conn().is_none_or(&is_open);
+        let bytes_of = |(_, work): &Validation| work.frame().len().max(bytes_max / ORPHANS_MAX);
+        let (mut ledger, mut dropped) = (MemoryLedger::default(), Vec::new());
+        let mut retried = BTreeMap::<ClientKey, usize>::new();
+        for (client, queue) in self.waiting.iter() {
+            for orphan in queue.iter().filter(|validation| is_orphan(validation)) {
+                ledger.add(client, bytes_of(orphan));
+                *retried.entry(client).or_default() += usize::from(orphan.0.acks != 0);
+            }
+        }
+        loop {
+            let crowded = retried.iter().find(|(_, count)| **count > RETRIED_ORPHANS_MAX).map(|(client, _)| *client);
+            let largest = || retried.keys().copied().max_by_key(|client| ledger.held_by(*client));
+            let Some(client) = crowded.or_else(|| largest().filter(|_| ledger.total() > bytes_max)) else {
+                return dropped;
+            };
+            let is_retried = retried[&client] > 0;
+            let orphan = self.waiting.update(client, |queue| {
+                let at = queue.iter().rposition(|other| is_orphan(other) && (other.0.acks != 0) == is_retried);
+                at.and_then(|at| queue.remove(at)).expect("the client has such an orphan")
+            });
+            ledger.remove(client, bytes_of(&orphan));
+            retried.entry(client).and_modify(|count| *count -= usize::from(is_retried));
+            dropped.push(orphan);
+        }
+    }
+
+    /// The time at which orphans have to be counted, or [`Validations::begin_step`] may succeed although no step has ended.
     pub fn next_deadline(&self) -> i64 {
-        self.poll_ms.unwrap_or(i64::MAX)
+        if self.has_grown { i64::MIN } else { self.poll_ms.unwrap_or(i64::MAX) }
     }
 
     /// Returns a request for a free worker. `bytes_max` limits the memory for each kind of worker, apart from its largest request.

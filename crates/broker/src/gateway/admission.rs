@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::mem::Discriminant;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
 use chronicle::{EventKind, Repeats};
@@ -20,6 +21,8 @@ use security::acl::{CLUSTER_NAME, Caller, Operation, ResourceType};
 
 use super::connections::Connection;
 use super::flow::DelayedClose;
+use super::observations::cut;
+use super::request::client_id;
 use super::turns::Turns;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
@@ -331,8 +334,23 @@ impl Gateway {
     #[cold]
     pub fn report_limit(&self, conn: Option<ConnId>, action: &str, limit: Limit, now: Now) {
         let Some(connection) = conn.and_then(|conn| self.connections.get(conn)) else { return };
-        let (user, host) = (security::abbreviate(&connection.principal.name).into_owned(), connection.peer.to_string());
-        let client = connection.client_id.clone();
+        self.report_limited(
+            (&connection.principal.name, connection.peer),
+            connection.client_id.clone(),
+            action,
+            limit,
+            now,
+        );
+    }
+
+    /// Reports the loss of a produce request whose connection has closed.
+    pub fn report_dropped(&self, cx: &Context, frame: &[u8], limit: Limit, now: Now) {
+        let user = cx.principal.as_ref().map_or("", |principal| &principal.name);
+        self.report_limited((user, cx.peer), cut(&client_id(frame)), "dropped records with acks=0", limit, now);
+    }
+
+    fn report_limited(&self, (user, peer): (&str, IpAddr), client: String, action: &str, limit: Limit, now: Now) {
+        let (user, host) = (security::abbreviate(user).into_owned(), peer.to_string());
         let (mut logged, kind) = (self.admission.logged.lock(), std::mem::discriminant(&limit));
         logged.retain(|(_, at_ms)| now.mono_ms - at_ms < LOG_INTERVAL_MS);
         if logged.iter().all(|(other, _)| *other != kind) {

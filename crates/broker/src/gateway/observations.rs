@@ -67,7 +67,7 @@ pub(super) struct Observations {
     arrivals: BTreeSet<u64>,
 }
 
-fn cut(name: &str) -> String {
+pub(super) fn cut(name: &str) -> String {
     name.chars().take(NAME_CHARS_MAX).collect()
 }
 

@@ -44,10 +44,10 @@ impl RequestMemory {
     /// hold half of the memory at most. The largest decides how long its requests wait, so it must not lock anybody out.
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
         let ledger = &self.charges.lock().ledger;
-        let held = ledger.held_by(client);
+        let (held, others) = (ledger.held_by(client), || ledger.total() - ledger.largest());
         ledger.allows(client, bytes, limit)
-            || (held <= limit / 32 && ledger.total() - ledger.largest() <= limit / 2)
-            || (held + bytes <= limit / 32 && ledger.total() <= 2 * limit)
+            || (held <= limit / 32 && others() <= limit / 2)
+            || (held + bytes <= limit / 32 && others() <= 2 * limit)
     }
 
     pub fn charge(&self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {
@@ -102,5 +102,7 @@ mod tests {
         assert!(memory.allows(second, 100 << 20, LIMIT) && !memory.allows(heavy, 1 << 20, LIMIT));
         memory.charge((ConnId(2), Slot::FIRST), second, 100 << 20, true);
         assert!(!memory.allows(third, 100 << 20, LIMIT) && memory.allows(third, 1 << 20, LIMIT));
+        memory.charge((ConnId(4), Slot::FIRST), second, 60 << 20, true);
+        assert!(memory.allows(third, 1 << 20, LIMIT));
     }
 }

@@ -133,17 +133,23 @@ impl Node {
     }
 
     pub(super) fn validate_on_worker(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
-        let (conn, limit) = (request.cx.reply.to.conn(), MemoryBudget::of(&self.config).requests());
-        let dropped = self.worker_queues.validations.add((request, work), 2 * limit, |conn| self.gateway.is_open(conn));
-        if dropped.iter().any(|(request, _)| request.acks == 0) {
-            let action = "dropped records with acks=0 whose connections had closed";
-            self.gateway.report_limit(conn, action, Limit::Requests(limit), now);
-        }
-        dropped.iter().for_each(|(request, _)| self.reply(request.cx.reply, Reply::Nothing));
+        self.worker_queues.validations.add((request, work));
         self.begin_validation_steps(now);
     }
 
-    pub(super) fn begin_validation_steps(&mut self, now: Now) {
+    pub(super) fn poll_validations(&mut self, now: Now) {
+        let bytes_max = MemoryBudget::of(&self.config).orphans();
+        for (dropped, work) in self.worker_queues.validations.drop_orphans(bytes_max, |conn| self.gateway.is_open(conn))
+        {
+            if dropped.acks == 0 {
+                self.gateway.report_dropped(&dropped.cx, work.frame().bytes(), Limit::Orphans(bytes_max), now);
+            }
+            self.reply(dropped.cx.reply, Reply::Nothing);
+        }
+        self.begin_validation_steps(now);
+    }
+
+    fn begin_validation_steps(&mut self, now: Now) {
         let budget = MemoryBudget::of(&self.config);
         while let Some((request, mut work)) = self.worker_queues.validations.begin_step(
             budget.validation_bytes(),

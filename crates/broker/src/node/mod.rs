@@ -399,7 +399,7 @@ impl Node {
         });
         self.drive_long_responses(now);
         if self.worker_queues.next_deadline() <= now.mono_ms {
-            self.begin_validation_steps(now);
+            self.poll_validations(now);
         }
         self.poll_shutdown(now);
         self.poll_writes(now);

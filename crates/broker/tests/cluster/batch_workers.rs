@@ -163,20 +163,28 @@ fn requests_that_resume_together_share_one_allowance() {
 }
 
 #[test]
-fn requests_without_acknowledgement_outlast_their_connections() {
-    let (mut cluster, _) = small_node();
-    // The requests wait for the log, so that all of them reach the workers' queue at once.
-    cluster.new_logs = Some(Vec::new());
-    let (topic, batch) = (cluster.create_topic(1, "new", 1, 1), [zeros(4)]);
-    for _ in 0..100 {
+fn requests_without_acknowledgement_outlast_their_connections_within_one_limit_for_all_clients() {
+    // Each client sends `count` requests of `bytes`, and closes. Returns how many the node has stored.
+    let stored = |clients: u8, count: usize, bytes: usize| {
+        let (mut cluster, _) = small_node();
+        // The requests wait for the log, so that all of them reach the workers' queue at once.
+        cluster.new_logs = Some(Vec::new());
+        let topic = cluster.create_topic(1, "new", 1, 1);
+        // The second partition does not exist. It only makes the request larger.
+        let batches = [zeros(4), vec![0; bytes]];
+        for host in (1..=clients).flat_map(|host| vec![host; count]) {
+            cluster.reconnect_from(host);
+            let conn = cluster.send(1, ApiKey::Produce, 13, &ProduceRequest { acks: 0, ..producing(topic, &batches) });
+            cluster.settle();
+            let now = cluster.now;
+            cluster.node(1).unwrap().closed(conn, now);
+        }
+        cluster.finish_new_logs();
+        cluster.run(500);
         cluster.reconnect_from(1);
-        let conn = cluster.send(1, ApiKey::Produce, 13, &ProduceRequest { acks: 0, ..producing(topic, &batch) });
-        cluster.settle();
-        let now = cluster.now;
-        cluster.node(1).unwrap().closed(conn, now);
-    }
-    cluster.finish_new_logs();
-    cluster.run(500);
-    cluster.reconnect_from(1);
-    assert_eq!(cluster.produce(1, topic, "last"), (ErrorCode::None, 100));
+        cluster.produce(1, topic, "last").1
+    };
+    assert_eq!(stored(1, 100, 0), 100);
+    let kept = stored(10, 240, 31 << 10);
+    assert!((2_000..2_200).contains(&kept), "64 MiB hold about 2,100 of them, not {kept}");
 }
