@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::PartitionKey;
 use protocol::messages::share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions};
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 
 use super::assignor::SIMPLE;
 use super::records::Change;
@@ -104,8 +104,8 @@ pub(crate) struct ShareGroup {
     pub initializers: BTreeMap<PartitionKey, Uuid>,
     /// An initialization has an unknown outcome and may still arrive, so the next one needs a higher state epoch.
     pub must_fence: bool,
-    /// The topics without state that existed when the group subscribed to them. It is `None` until the first heartbeat after a load.
-    pub older_topics: Option<BTreeSet<Uuid>>,
+    /// Where the topics without state will start. It is `None` after a load, until [`ShareGroup::choose_starts`] runs.
+    pub starts: Option<BTreeMap<Uuid, Offset>>,
     /// The context's `topics_version` when a heartbeat last found nothing to assign or to initialize.
     pub checked_topics_version: Option<u64>,
     /// The time of the group's timer. It is never later than the end of any session.
@@ -128,7 +128,7 @@ impl ShareGroup {
             operations: BTreeSet::new(),
             initializers: BTreeMap::new(),
             must_fence: false,
-            older_topics: None,
+            starts: None,
             checked_topics_version: None,
             wake_ms: i64::MAX,
             unwritten: Vec::new(),

@@ -70,7 +70,9 @@ impl ShareGroup {
             return Ok(ShareHeartbeat { response, ..ShareHeartbeat::default() });
         }
         let settings = cluster.share_settings(&self.id);
-        self.note_older_topics(request, cluster);
+        if let Some(names) = &request.subscribed_topic_names {
+            self.choose_starts(names, cluster);
+        }
         let cause = self.update_member(request, client)?;
         let is_checked = self.checked_topics_version == Some(cx.topics_version);
         if !is_checked {
@@ -116,20 +118,6 @@ impl ShareGroup {
         }
         let message = format!("The member epoch is {known}, not {epoch}. The member must rejoin the share group.");
         refuse(ErrorCode::FencedMemberEpoch, message)
-    }
-
-    /// Remembers the existing topics that the request adds to the group's subscription.
-    fn note_older_topics(&mut self, request: &ShareGroupHeartbeatRequest<'_>, cluster: &dyn ClusterView) {
-        if self.older_topics.is_some() && request.subscribed_topic_names.is_none() {
-            return;
-        }
-        let older = self.older_topics.take();
-        let subscribed = self.subscribed_topics();
-        // A new coordinator does not know which came first.
-        let mut older = older.unwrap_or_else(|| subscribed.iter().filter_map(|name| cluster.topic_id(name)).collect());
-        let added = request.subscribed_topic_names.iter().flatten().filter(|name| !subscribed.contains(name.as_ref()));
-        older.extend(added.filter_map(|name| cluster.topic_id(name)));
-        self.older_topics = Some(older);
     }
 
     /// Stores what the member reports; omitted fields keep their values. Returns a cause if the subscription changed.
@@ -240,6 +228,9 @@ impl ShareGroup {
 
     /// Kafka's replay requires this order of the tombstones.
     fn remove_members(&mut self, ids: &[String], cause: &'static str, cluster: &dyn ClusterView, cx: &mut Context) {
+        if !ids.is_empty() {
+            self.choose_starts(&[], cluster);
+        }
         for (at, id) in ids.iter().enumerate() {
             tracing::info!(group = self.id, member = id, cause, "member is removed");
             self.report_rebalance(id, cause, cx);

@@ -3,6 +3,7 @@
 //! Each change has three steps. The group records its intention and returns a [`StateOperation`]. After the commit, the
 //! broker sends the operation's requests. It passes the results to [`ShareGroup::finish`], which records them.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::error::ErrorCode;
@@ -62,25 +63,40 @@ impl StateOperation {
 }
 
 impl ShareGroup {
+    /// Decides where the subscribed topics without state start. It must run before each change of a subscription, with the new names.
+    ///
+    /// DIFFERS: if a topic is created, or created again, after a share group has subscribed to it, Kafka skips the jobs that
+    /// arrive before the first fetch. Zwirn starts at the topic's beginning.
+    pub(super) fn choose_starts(&mut self, added: &[Cow<'_, str>], cluster: &dyn ClusterView) {
+        // A new coordinator does not know whether a topic or its subscription came first.
+        let unseen = if self.starts.is_some() { Offset::ZERO } else { Offset::NONE };
+        let mut starts = self.starts.take().unwrap_or_default();
+        let subscribed = BTreeSet::from_iter(self.subscribed_topics().iter().filter_map(|name| cluster.topic_id(name)));
+        starts.retain(|id, start| subscribed.contains(id) || (start.is_known() && cluster.topic_name(*id).is_some()));
+        let added = added.iter().filter_map(|name| cluster.topic_id(name)).map(|id| (id, Offset::NONE));
+        for (id, start) in subscribed.iter().map(|id| (*id, unseen)).chain(added) {
+            if !self.partitions.initialized.has_topic(id) {
+                starts.entry(id).or_insert(start);
+            }
+        }
+        self.starts = Some(starts);
+    }
+
     /// Starts to initialize the subscribed partitions that have no state yet.
     pub(super) fn initialize_subscribed(
         &mut self,
         cluster: &dyn ClusterView,
         cx: &mut Context,
     ) -> Option<StateOperation> {
+        self.choose_starts(&[], cluster);
         let mut offsets = BTreeMap::new();
-        let topics =
-            BTreeSet::from_iter(self.subscribed_topics().into_iter().filter_map(|name| cluster.topic_id(name)));
-        let older = self.older_topics.as_mut().expect("a heartbeat has noted them");
-        older.retain(|topic| topics.contains(topic) && !self.partitions.initialized.has_topic(*topic));
-        for topic in topics {
+        for topic in self.subscribed_topics().into_iter().filter_map(|name| cluster.topic_id(name)) {
             // A partition that is added to a consumed topic starts at its beginning, whatever
             // `share.auto.offset.reset` says (KAFKA-20742).
             // DIFFERS: if a share group's first initialization of a topic is interrupted, Kafka 4.4.0 repeats it with
             // the start offset 0. Zwirn still applies `share.auto.offset.reset`.
-            // DIFFERS: if a topic is created, or created again, after a share group has subscribed to it, Kafka skips the jobs that
-            // arrive before the first fetch. Zwirn starts at the topic's beginning.
-            let start_offset = if older.contains(&topic) { Offset::NONE } else { Offset::ZERO };
+            let start_offset =
+                self.starts.as_ref().and_then(|starts| starts.get(&topic)).map_or(Offset::ZERO, |at| *at);
             let partitions =
                 (0..cluster.partition_count(topic).unwrap_or(0)).map(|partition| PartitionKey::new(topic, partition));
             let is_missing = |key: &PartitionKey| {
@@ -328,6 +344,7 @@ impl ShareGroup {
 
     fn set_partitions(&mut self, next: StatePartitions) {
         if next != self.partitions {
+            self.starts.iter_mut().for_each(|starts| starts.retain(|topic, _| !next.initialized.has_topic(*topic)));
             self.change(Change::StatePartitions(Some(next)));
         }
     }

@@ -107,6 +107,10 @@ fn a_topic_that_is_newer_than_the_subscription_starts_at_its_beginning() {
     h.cluster.topics.clear();
     h.cluster.put(3, "t", 1);
     assert_eq!(starts(h.join_share("a")), [-1], "nobody was subscribed");
+    h.cluster.topics.clear();
+    h.cluster.put(4, "t", 1);
+    h.share_heartbeat("a", -1);
+    assert_eq!(starts(h.join_share("b")), [0], "the member has left before its next heartbeat");
 }
 
 #[test]
