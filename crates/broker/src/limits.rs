@@ -203,7 +203,10 @@ impl fmt::Display for Limit {
             Limit::Forwards => return write!(f, "too many of the client's requests wait for the controller"),
             Limit::Frames(bytes) => ("incomplete requests", bytes),
             Limit::Requests(bytes) => ("waiting requests", bytes),
-            Limit::Orphans(bytes) => ("requests whose connections have closed", bytes),
+            Limit::Orphans(bytes) => {
+                let what = "for waiting requests whose connections have closed (zwirn.memory.max.bytes)";
+                return write!(f, "the client has the most of the {} MiB {what}", mib(bytes));
+            }
             Limit::Responses(bytes) => ("unread responses", bytes),
             Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
             Limit::PendingOffsets(max) => {

@@ -14,6 +14,7 @@ use crate::limits::{ClientKey, MemoryLedger};
 const RETRIED_ORPHANS_MAX: usize = 64;
 /// All clients together keep this many, because a producer with `acks=0` may close right after it has sent.
 const ORPHANS_MAX: usize = 4_096;
+const TURN_DROPS_MAX: usize = 128;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
 /// An ordinary request that holds less than this may continue until the others hold four times their limit.
@@ -36,7 +37,7 @@ pub(crate) struct Validations {
     /// Until these times, clients whose requests have grown begin none for a congested log.
     paced_until_ms: BTreeMap<ClientKey, i64>,
     poll_ms: Option<i64>,
-    /// A request has arrived since the orphans were last counted.
+    /// The orphans have to be counted again.
     has_grown: bool,
 }
 
@@ -130,7 +131,8 @@ impl Validations {
                 *retried.entry(client).or_default() += usize::from(orphan.0.acks != 0);
             }
         }
-        loop {
+        // Each drop searches its queue, so the next turn continues.
+        while dropped.len() < TURN_DROPS_MAX {
             let crowded = retried.iter().find(|(_, count)| **count > RETRIED_ORPHANS_MAX).map(|(client, _)| *client);
             let largest = || retried.keys().copied().max_by_key(|client| ledger.held_by(*client));
             let Some(client) = crowded.or_else(|| largest().filter(|_| ledger.total() > bytes_max)) else {
@@ -145,6 +147,8 @@ impl Validations {
             retried.entry(client).and_modify(|count| *count -= usize::from(is_retried));
             dropped.push(orphan);
         }
+        self.has_grown = true;
+        dropped
     }
 
     /// The time at which orphans have to be counted, or [`Validations::begin_step`] may succeed although no step has ended.

@@ -114,15 +114,20 @@ pub struct Sender {
     pub may_assign: bool,
     /// Whether it may begin another operation at the share coordinators.
     pub may_operate: bool,
+    /// The broker keeps the request until its response.
+    pub request_bytes: usize,
 }
 
 impl Sender {
     /// Timers have no client.
-    pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true, may_operate: true };
+    pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true, may_operate: true, request_bytes: 0 };
 }
 
-/// A smaller write or response does not count for its sender.
+/// A smaller write or response counts for its sender only while more than [`FEW_WAITING`] wait.
 const COUNTED_BYTES: usize = 4 << 10;
+const FEW_WAITING: usize = 64;
+/// The memory of a waiting write or response, besides its contents.
+const WAITING_BYTES: usize = 1 << 10;
 
 /// Invariants: `writes` holds exactly the writes that are neither committed nor refused; every key of `deferred` is in
 /// `writes`.
@@ -239,13 +244,15 @@ impl Context {
             self.changed.note(group, bytes);
         }
         let ticket = self.await_write(action);
-        self.charge(ticket, bytes);
+        self.charge(ticket, bytes, self.writes.len());
         ticket
     }
 
-    /// Counts the bytes for the sender until the write has ended.
-    fn charge(&mut self, ticket: Ticket, bytes: usize) {
-        if bytes >= COUNTED_BYTES {
+    /// Counts the bytes for the sender until the write has ended. A client that closes its connections can have any number waiting.
+    fn charge(&mut self, ticket: Ticket, bytes: usize, waiting: usize) {
+        if bytes >= COUNTED_BYTES || waiting > FEW_WAITING {
+            // The broker counts larger requests by itself.
+            let bytes = bytes + WAITING_BYTES + self.sender.request_bytes.min(32 << 10);
             self.charges.entry(ticket).or_default().push((self.sender.key, bytes));
             *self.bytes_by_sender.entry(self.sender.key).or_default() += bytes;
         }
@@ -320,7 +327,8 @@ impl Context {
         let last = self.writes_of(group_id).rfind(|(_, action)| is_change(action)).map(|(ticket, _)| ticket);
         match last {
             Some(last) => {
-                self.charge(last, response.assignment_bytes());
+                let waiting = self.deferred.get(&last).map_or(0, Vec::len) + self.writes.len();
+                self.charge(last, response.assignment_bytes(), waiting);
                 self.deferred.entry(last).or_default().push((token, response));
             }
             None => self.respond(token, response),

@@ -148,7 +148,7 @@ impl Coordinators {
         }
         let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
         let (shard, token) = self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
-        shard.set_sender(sender);
+        shard.set_sender(Sender { request_bytes: body.len(), ..sender });
         Ok((shard, token))
     }
 

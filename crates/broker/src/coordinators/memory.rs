@@ -137,7 +137,7 @@ impl Coordinators {
     pub(super) fn sender(&self, world: &World<'_>) -> Sender {
         let (client, limit) = (self.memory.caller, MemoryBudget::of(world.config).coordinators());
         let (key, may_assign) = (client.number(), self.has_memory_for(client, Growth::Replaces, limit));
-        Sender { key, may_assign, may_operate: self.has_share_room(key) }
+        Sender { key, may_assign, may_operate: self.has_share_room(key), request_bytes: 0 }
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -19,6 +19,7 @@ use super::memory::StateKind;
 use super::rewrites::RewritePace;
 use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, StartQuery, UnloadQuery};
+use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
 use crate::limits::MemoryBudget;
 use crate::links::Failure;
@@ -53,7 +54,7 @@ struct PendingAdd {
 /// The purpose of a request that the coordinators send to a broker.
 pub(crate) enum CoordinatorOp {
     /// A partition leader verifies a transaction with its coordinator.
-    Verify(u64),
+    Verify(ConnId),
     /// The transaction coordinator sends markers to a partition leader.
     Markers(Vec<SentMarkers>),
     /// A partition leader asks all coordinators about a transaction that may be hanging.
@@ -335,7 +336,7 @@ impl Coordinators {
         world: &World<'_>,
     ) {
         match op {
-            CoordinatorOp::Verify(question) => self.on_verification_answer(question, version, body, world),
+            CoordinatorOp::Verify(conn) => self.on_verification_answer(conn, version, body, world),
             CoordinatorOp::Markers(sent) => self.on_markers_answer(sent, version, body, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_answer(question, version, body, replicas, world),
             CoordinatorOp::EndOffsets => self.on_remote_offsets(version, body, world),
@@ -348,7 +349,7 @@ impl Coordinators {
 
     pub fn on_failure(&mut self, op: CoordinatorOp, failure: Failure, world: &World<'_>) {
         match op {
-            CoordinatorOp::Verify(question) => self.on_verification_failure(question, failure, world),
+            CoordinatorOp::Verify(conn) => self.on_verification_failure(conn, failure, world),
             CoordinatorOp::Markers(sent) => self.on_markers_failure(sent, failure, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_failure(&question),
             // The next poll asks again.

@@ -17,8 +17,12 @@ use storage::{Guard, Verification as LogVerification};
 use super::transactions::CoordinatorOp;
 use super::{Coordinators, Outcome};
 use crate::effect::ConnId;
+use crate::limits::{ClientKey, MemoryLedger};
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
+
+/// All clients share the link to a coordinator. A client begins no verification while those of its closed connections take this much.
+const ORPHAN_BYTES_MAX: usize = 256 << 10;
 
 /// The transaction features that a client supports, derived from its request version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,11 +73,20 @@ impl VerificationResults {
     }
 }
 
+impl VerificationRequest {
+    fn bytes(&self) -> usize {
+        1024 + self.transactional_id.len() + self.partitions.iter().map(|(topic, _)| 64 + topic.len()).sum::<usize>()
+    }
+}
+
+/// Invariant: `orphan_bytes` counts the `pending` entries that are in `orphans`.
 #[derive(Default)]
 pub(crate) struct Verification {
-    next: u64,
-    pending: BTreeMap<u64, VerificationRequest>,
-    retries: BTreeSet<(i64, u64)>,
+    pending: BTreeMap<ConnId, VerificationRequest>,
+    retries: BTreeSet<(i64, ConnId)>,
+    /// The clients of the verifications whose connections have closed.
+    orphans: BTreeMap<ConnId, ClientKey>,
+    orphan_bytes: MemoryLedger,
 }
 
 impl Verification {
@@ -83,30 +96,41 @@ impl Verification {
 }
 
 impl Coordinators {
-    pub fn verify(&mut self, verification: VerificationRequest, world: &World<'_>) {
-        let id = self.verification.next;
-        self.verification.next += 1;
-        self.verification.pending.insert(id, verification);
-        self.send_verification(id, world);
-    }
-
-    pub(super) fn retry_verifications(&mut self, world: &World<'_>) {
-        while let Some((at, id)) = self.verification.retries.first().copied() {
-            if at > world.now.mono_ms {
-                return;
-            }
-            self.verification.retries.remove(&(at, id));
-            self.send_verification(id, world);
+    pub fn verify(&mut self, verification: VerificationRequest, client: ClientKey, world: &World<'_>) {
+        let conn = verification.conn;
+        self.verification.pending.insert(conn, verification);
+        match self.verification.orphan_bytes.held_by(client) {
+            ..ORPHAN_BYTES_MAX => self.send_verification(conn, world),
+            _ => self.fail_verification(conn, ErrorCode::CoordinatorLoadInProgress, world),
         }
     }
 
-    fn send_verification(&mut self, id: u64, world: &World<'_>) {
-        let Some(verification) = self.verification.pending.get(&id) else { return };
+    /// The connection has closed. Its verification, if any, counts for the client until it ends.
+    pub fn abandon_verification(&mut self, conn: ConnId, client: ClientKey) {
+        if let Some(verification) = self.verification.pending.get_mut(&conn) {
+            verification.give_up_ms = i64::MIN;
+            self.verification.orphans.insert(conn, client);
+            self.verification.orphan_bytes.add(client, verification.bytes());
+        }
+    }
+
+    pub(super) fn retry_verifications(&mut self, world: &World<'_>) {
+        while let Some((at, conn)) = self.verification.retries.first().copied() {
+            if at > world.now.mono_ms {
+                return;
+            }
+            self.verification.retries.remove(&(at, conn));
+            self.send_verification(conn, world);
+        }
+    }
+
+    fn send_verification(&mut self, conn: ConnId, world: &World<'_>) {
+        let Some(verification) = self.verification.pending.get(&conn) else { return };
         let topic = world.image.topic(coordinator::transactions::TRANSACTIONS_TOPIC);
         let partition = self.transaction_partition(&verification.transactional_id, world).ok();
         let state = topic.zip(partition).and_then(|(topic, partition)| topic.partitions.get(&partition));
         let Some(leader) = state.filter(|state| state.has_leader()).map(|state| state.leader) else {
-            return self.fail_verification(id, ErrorCode::CoordinatorNotAvailable, world);
+            return self.fail_verification(conn, ErrorCode::CoordinatorNotAvailable, world);
         };
         let mut topics: Vec<AddPartitionsToTxnTopic<'static>> = Vec::new();
         let mut positions = BTreeMap::new();
@@ -130,25 +154,25 @@ impl Coordinators {
             ..Default::default()
         };
         let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
-        self.ask_broker(leader, CoordinatorOp::Verify(id), Outgoing::within((4, 5), request));
+        self.ask_broker(leader, CoordinatorOp::Verify(conn), Outgoing::within((4, 5), request));
     }
 
-    pub(super) fn on_verification_answer(&mut self, id: u64, version: i16, body: &[u8], world: &World<'_>) {
+    pub(super) fn on_verification_answer(&mut self, conn: ConnId, version: i16, body: &[u8], world: &World<'_>) {
         let response: AddPartitionsToTxnResponse<'_> = match decode_all(body, version) {
             Ok(response) => response,
             Err(error) => {
                 tracing::error!(%error, "cannot decode an AddPartitionsToTxn response");
-                return self.fail_verification(id, ErrorCode::NetworkException, world);
+                return self.fail_verification(conn, ErrorCode::NetworkException, world);
             }
         };
         match ErrorCode::from_i16(response.error_code) {
             ErrorCode::None => {}
             ErrorCode::ClusterAuthorizationFailed => {
-                return self.fail_verification(id, ErrorCode::InvalidTxnState, world);
+                return self.fail_verification(conn, ErrorCode::InvalidTxnState, world);
             }
-            code => return self.fail_verification(id, code, world),
+            code => return self.fail_verification(conn, code, world),
         }
-        let Some(verification) = self.verification.pending.get(&id) else { return };
+        let Some(verification) = self.verification.pending.get(&conn) else { return };
         // A partition that the response omits is not verified.
         let mut errors =
             BTreeMap::from_iter(verification.partitions.iter().map(|key| (key.clone(), ErrorCode::NetworkException)));
@@ -165,33 +189,36 @@ impl Coordinators {
             }
         }
         errors.retain(|_, code| *code != ErrorCode::None);
-        self.finish_verification(id, errors, world);
+        self.finish_verification(conn, errors, world);
     }
 
-    pub(super) fn on_verification_failure(&mut self, id: u64, failure: Failure, world: &World<'_>) {
+    pub(super) fn on_verification_failure(&mut self, conn: ConnId, failure: Failure, world: &World<'_>) {
         match failure {
             // An old broker does not support verification, so the write proceeds as it did before KIP-890.
-            Failure::UnsupportedVersion => self.finish_verification(id, BTreeMap::new(), world),
-            _ => self.fail_verification(id, ErrorCode::NetworkException, world),
+            Failure::UnsupportedVersion => self.finish_verification(conn, BTreeMap::new(), world),
+            _ => self.fail_verification(conn, ErrorCode::NetworkException, world),
         }
     }
 
-    fn fail_verification(&mut self, id: u64, code: ErrorCode, world: &World<'_>) {
-        let Some(verification) = self.verification.pending.get(&id) else { return };
+    fn fail_verification(&mut self, conn: ConnId, code: ErrorCode, world: &World<'_>) {
+        let Some(verification) = self.verification.pending.get(&conn) else { return };
         let errors = verification.partitions.iter().map(|partition| (partition.clone(), code)).collect();
-        self.finish_verification(id, errors, world);
+        self.finish_verification(conn, errors, world);
     }
 
-    fn finish_verification(&mut self, id: u64, errors: BTreeMap<TopicPartition, ErrorCode>, world: &World<'_>) {
-        let Some(verification) = self.verification.pending.get(&id) else { return };
+    fn finish_verification(&mut self, conn: ConnId, errors: BTreeMap<TopicPartition, ErrorCode>, world: &World<'_>) {
+        let Some(verification) = self.verification.pending.get(&conn) else { return };
         let is_ending = errors.values().any(|code| *code == ErrorCode::ConcurrentTransactions);
         if verification.support.adds && is_ending && world.now.mono_ms < verification.give_up_ms {
             // The client's retry backoff would be longer than the previous transaction needs to complete.
             let at = world.now.mono_ms + world.config.add_partitions_to_txn_retry_backoff_ms;
-            self.verification.retries.insert((at, id));
+            self.verification.retries.insert((at, conn));
             return;
         }
-        let Some(verification) = self.verification.pending.remove(&id) else { return };
+        let Some(verification) = self.verification.pending.remove(&conn) else { return };
+        if let Some(client) = self.verification.orphans.remove(&conn) {
+            return self.verification.orphan_bytes.remove(client, verification.bytes());
+        }
         self.outcomes.push(match verification.write {
             PendingWrite::Produce { mut verified, keys } => {
                 for (key, partition) in keys.into_iter().zip(&verification.partitions) {

@@ -88,7 +88,7 @@ pub(crate) fn handle(
                 // The client retries a retriable error itself, so the broker does not.
                 give_up_ms: i64::MIN,
             };
-            coordinators.verify(question, &call.world);
+            coordinators.verify(question, call.cx.client_key(), &call.world);
             Ok(Reply::Later)
         }
     }

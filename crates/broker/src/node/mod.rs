@@ -309,6 +309,7 @@ impl Node {
         self.quorum.forget_connection(conn);
         self.replicas.forget_connection(conn);
         if let Some(request) = self.holds.take(conn) {
+            self.coordinators.abandon_verification(conn, request.cx.client_key());
             self.reply(request.cx.reply, Reply::Nothing);
         }
         for request in self.long_responses.forget_connection(conn) {

@@ -235,7 +235,7 @@ impl Node {
             }
             Obstacle::Verification(question) => {
                 self.holds.hold_for_result(question.conn, cx, RequestFrame { frame: &frame, body_at });
-                self.coordinators.verify(*question, &call.world);
+                self.coordinators.verify(*question, cx.client_key(), &call.world);
             }
             Obstacle::Validation(request, work) => self.validate_on_worker(request, work, now),
         }
@@ -258,6 +258,10 @@ impl Node {
         }
         for request in held {
             self.handle(&request.cx, Payload::shared(&Arc::new(request.frame)), request.body_at, now);
+            // Its connection may have closed during the hold.
+            if let Some(conn) = request.cx.reply.to.conn().filter(|conn| !self.gateway.is_open(*conn)) {
+                self.forget_waiting(conn);
+            }
         }
         true
     }

@@ -176,8 +176,7 @@ fn requests_without_acknowledgement_outlast_their_connections_within_one_limit_f
             cluster.reconnect_from(host);
             let conn = cluster.send(1, ApiKey::Produce, 13, &ProduceRequest { acks: 0, ..producing(topic, &batches) });
             cluster.settle();
-            let now = cluster.now;
-            cluster.node(1).unwrap().closed(conn, now);
+            cluster.close(conn);
         }
         cluster.finish_new_logs();
         cluster.run(500);

@@ -114,6 +114,28 @@ fn a_client_retries_while_its_large_writes_are_not_committed() {
 }
 
 #[test]
+fn small_commits_of_closed_connections_count_while_they_are_not_committed() {
+    use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+
+    let (mut cluster, _) = small_node();
+    cluster.hang_disk(1, "/data");
+    let offset =
+        OffsetCommitRequestPartition { committed_metadata: Some("m".repeat(3_000).into()), ..Default::default() };
+    let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions: vec![offset], ..Default::default() }];
+    let request = OffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
+    let mut is_refused = |host| {
+        cluster.reconnect_from(host);
+        let conn = cluster.send(1, ApiKey::OffsetCommit, 8, &request);
+        cluster.settle();
+        cluster.close(conn);
+        cluster.has_answer(conn)
+    };
+    let accepted = (0..2_000).take_while(|_| !is_refused(1)).count();
+    assert!((1_000..2_000).contains(&accepted), "{accepted}");
+    assert!(!is_refused(2));
+}
+
+#[test]
 fn a_client_pauses_after_describing_a_large_group_and_a_huge_one_is_refused() {
     let (mut cluster, _) = small_node();
     let join = |cluster: &mut Cluster, member: usize| {

@@ -45,7 +45,7 @@ impl Cluster {
         self.node(1).unwrap().request_took(conn, micros * 1_000, now);
     }
 
-    fn close(&mut self, conn: ConnId) {
+    pub(super) fn close(&mut self, conn: ConnId) {
         let now = self.now;
         self.node(1).unwrap().closed(conn, now);
         self.settle();

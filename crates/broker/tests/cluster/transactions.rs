@@ -756,3 +756,34 @@ fn a_group_with_too_many_offsets_in_open_transactions_waits_until_one_ends() {
         assert_eq!(commit(&mut cluster, &producers[admitted], offsets), ErrorCode::None);
     }
 }
+
+#[test]
+fn a_client_has_few_verifications_of_closed_connections() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_on(&[1], "t");
+    let name = ["a", "b", "c"].into_iter().find(|name| cluster.coordinator(TRANSACTION, name) != 1).unwrap();
+    let coordinator = cluster.coordinator(TRANSACTION, name);
+    let mut producer = cluster.init(name, 60_000);
+    cluster.paused.insert(coordinator);
+    let spec =
+        BatchSpec { producer_id: 777, producer_epoch: 0, base_sequence: 0, transactional: true, ..Default::default() };
+    let mut builder = BatchBuilder::new(spec);
+    builder.append(-1, None, None, &[]);
+    let batch = [builder.build()];
+    let request = ProduceRequest { transactional_id: Some(name.into()), ..super::limits::producing(topic, &batch) };
+    let mut is_refused = |host| {
+        cluster.reconnect_from(host);
+        let conn = cluster.send(1, ApiKey::Produce, 13, &request);
+        cluster.settle();
+        cluster.close(conn);
+        cluster.has_answer(conn)
+    };
+    let accepted = (0..300).take_while(|_| !is_refused(1)).count();
+    assert!((200..300).contains(&accepted), "{accepted}");
+    assert!(!is_refused(2));
+    cluster.resume(coordinator);
+    cluster.run(1_000);
+    cluster.reconnect_from(1);
+    assert_eq!(cluster.write(name, &mut producer, topic, "later"), ErrorCode::None);
+}
