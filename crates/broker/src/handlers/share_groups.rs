@@ -90,9 +90,9 @@ pub(crate) fn heartbeat(
     if let Some(response) = coordinator::refuse_invalid_share_heartbeat(&request) {
         return Ok(call.respond(&response));
     }
-    // A topic that the group notices after its subscription starts at its beginning, so the metadata have to be current.
-    let is_subscribing = request.subscribed_topic_names.as_ref().is_some_and(|topics| !topics.is_empty());
-    if is_subscribing && holds.hold_for_barrier(call.cx, RequestFrame { frame, body_at }, &world) {
+    // A topic that appears during a subscription starts at its beginning, so a change of the subscription needs current metadata.
+    let changes_subscription = request.subscribed_topic_names.is_some() || request.member_epoch == member_epoch::LEAVE;
+    if changes_subscription && holds.hold_for_barrier(call.cx, RequestFrame { frame, body_at }, &world) {
         return Ok(Reply::Later);
     }
     match coordinators.group_call(&request.group_id, call.cx.reply, body, &world) {

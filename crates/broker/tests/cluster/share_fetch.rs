@@ -85,6 +85,13 @@ impl Cluster {
 
     /// Creates a topic with one partition on these brokers.
     pub(super) fn create_topic_on(&mut self, brokers: &[i32], name: &'static str) -> Uuid {
+        let topic = self.create_topic_through(brokers[0], brokers, name);
+        self.run(100);
+        topic
+    }
+
+    /// Does the same through another node, and returns as soon as that has answered.
+    pub(super) fn create_topic_through(&mut self, node: i32, brokers: &[i32], name: &'static str) -> Uuid {
         let assignments = vec![create_topics_request::CreatableReplicaAssignment {
             broker_ids: brokers.to_vec(),
             ..Default::default()
@@ -97,8 +104,7 @@ impl Cluster {
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() };
-        let bytes = self.ask(brokers[0], ApiKey::CreateTopics, 7, &request);
-        self.run(100);
+        let bytes = self.ask(node, ApiKey::CreateTopics, 7, &request);
         decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes").1.topics[0].topic_id
     }
 

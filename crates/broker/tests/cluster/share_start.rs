@@ -114,18 +114,25 @@ fn a_coordinator_with_stale_metadata_learns_of_a_new_groups_topic_and_setting() 
 }
 
 #[test]
+fn a_stale_coordinator_learns_of_a_new_topic_before_its_subscriber_leaves() {
+    let (mut h, _) = Lagging::new(200);
+    let (group, coordinator) = h.groups[0];
+    let join = ShareGroupHeartbeatRequest { group_id: group.into(), ..joining("a", &["new"]) };
+    h.cluster.ask(coordinator, ApiKey::ShareGroupHeartbeat, 1, &join);
+    let new = h.cluster.create_topic_through(h.controller, &[h.controller], "new");
+    h.cluster.append(new, 0);
+    let leave = ShareGroupHeartbeatRequest { member_epoch: -1, subscribed_topic_names: None, ..join };
+    h.cluster.ask(coordinator, ApiKey::ShareGroupHeartbeat, 1, &leave);
+    h.cluster.run(1_000);
+    assert_eq!(h.subscribe(h.groups[0], "new", new), Some(0));
+}
+
+#[test]
 fn a_stale_coordinator_or_leader_does_not_mistake_a_deleted_topic_for_its_successor() {
     for lagging_role in 0..2 {
         let (mut h, _) = Lagging::new(200);
         h.cluster.delete_topic(h.controller, "old");
-        let assignment =
-            create_topics_request::CreatableReplicaAssignment { broker_ids: vec![h.broker], ..Default::default() };
-        let (name, assignments) = ("old".into(), vec![assignment]);
-        let topic =
-            CreatableTopic { name, num_partitions: -1, replication_factor: -1, assignments, ..Default::default() };
-        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() };
-        let bytes = h.cluster.ask(h.controller, ApiKey::CreateTopics, 7, &request);
-        let new = decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes").1.topics[0].topic_id;
+        let new = h.cluster.create_topic_through(h.controller, &[h.broker], "old");
         assert_eq!(h.subscribe(h.groups[lagging_role], "old", new), Some(0), "role {lagging_role}");
     }
 }
