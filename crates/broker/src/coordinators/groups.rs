@@ -141,9 +141,9 @@ impl Coordinators {
             return Err(ErrorCode::InvalidGroupId);
         }
         let sender = self.note_group_call(group, partition, world);
-        // A refusal of these two would begin another rebalance or delay one. Each follows a JoinGroup.
-        let may_retry = !matches!(reply.key, ApiKey::SyncGroup | ApiKey::LeaveGroup);
-        if may_retry && self.must_wait(sender) {
+        // A refusal of these two would begin another rebalance or delay one, so they have a reserve.
+        let has_reserve = matches!(reply.key, ApiKey::SyncGroup | ApiKey::LeaveGroup);
+        if self.uncommitted_bytes_of(sender) > UNCOMMITTED_BYTES_MAX * if has_reserve { 4 } else { 1 } {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
         let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
@@ -152,8 +152,8 @@ impl Coordinators {
         Ok((shard, token))
     }
 
-    fn must_wait(&self, sender: Sender) -> bool {
-        self.serving_groups().map(|shard| shard.uncommitted_bytes_of(sender.key)).sum::<usize>() > UNCOMMITTED_BYTES_MAX
+    fn uncommitted_bytes_of(&self, sender: Sender) -> usize {
+        self.serving_groups().map(|shard| shard.uncommitted_bytes_of(sender.key)).sum()
     }
 
     /// Works like [`Coordinators::group_call`], but rejects an empty group id. Only offset requests may use one.
@@ -214,7 +214,7 @@ impl Coordinators {
             // Both checks visit all shards.
             if std::mem::take(&mut has_changed) {
                 sender.may_operate = sender.may_operate && self.has_share_room(sender.key);
-                must_wait = self.must_wait(sender);
+                must_wait = self.uncommitted_bytes_of(sender) > UNCOMMITTED_BYTES_MAX;
             }
             let shard = self.groups.runtime.peek(partition);
             let code = if must_wait || offsets >= DELETED_OFFSETS_MAX {

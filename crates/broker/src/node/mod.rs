@@ -307,7 +307,9 @@ impl Node {
     /// Drops the closed connection's delayed requests where they hold resources.
     fn forget_waiting(&mut self, conn: ConnId) {
         self.quorum.forget_connection(conn);
-        self.replicas.forget_connection(conn);
+        for request in self.replicas.forget_connection(conn, |conn| self.gateway.is_open(conn)) {
+            self.reply(request, Reply::Nothing);
+        }
         if let Some(request) = self.holds.take(conn) {
             self.coordinators.abandon_verification(conn, request.cx.client_key());
             self.reply(request.cx.reply, Reply::Nothing);

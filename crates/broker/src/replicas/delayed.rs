@@ -16,6 +16,7 @@ use super::following::fetchers::FetchInputs;
 use super::{Agenda, AwaitedOffset, DeleteWait, FetchWait, Notice, Outcome, ReadOwner, Replicas, World};
 use crate::authorization::Requester;
 use crate::effect::ConnId;
+use crate::gateway::ReplyTo;
 
 /// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
 const RECHECK_MS: i64 = 50;
@@ -150,11 +151,13 @@ impl Replicas {
         }
     }
 
-    pub fn forget_connection(&mut self, conn: ConnId) {
+    /// Returns the requests that it has dropped from this and other closed connections, apart from fetches.
+    pub fn forget_connection(&mut self, conn: ConnId, is_open: impl Fn(ConnId) -> bool) -> Vec<ReplyTo> {
         for id in self.purgatory.fetches_mut().of_connection(conn) {
             self.drop_fetch(id);
         }
         self.cancel_reads(ReadOwner::Connection(conn));
+        self.purgatory.sweep(|reply| reply.to.conn().is_some_and(|conn| !is_open(conn)))
     }
 
     /// Returns the smallest log start offset among the partition's replicas on active brokers.

@@ -358,6 +358,25 @@ fn closed_connections_take_only_their_own_fetches_out_of_the_purgatory() {
 }
 
 #[test]
+fn produce_requests_of_closed_connections_do_not_pile_up_in_the_purgatory() {
+    let (mut cluster, topic) = small_node();
+    cluster.hang_disk(1, "/data");
+    let batch = [zeros(0)];
+    let open = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &batch));
+    for _ in 0..600 {
+        cluster.reconnect_from(1);
+        let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &batch));
+        cluster.settle();
+        cluster.close(conn);
+    }
+    assert!(cluster.node(1).unwrap().status().broker.unwrap().waiting.produces < 100);
+    cluster.release_disks();
+    cluster.reconnect_from(2);
+    assert_eq!(cluster.produce(1, topic, "last"), (ErrorCode::None, 601));
+    assert!(cluster.has_answer(open));
+}
+
+#[test]
 fn abandoned_fetches_of_old_records_leave_a_reader_to_others_and_are_canceled() {
     let (mut cluster, topic) = small_node();
     (0..2).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "old"));

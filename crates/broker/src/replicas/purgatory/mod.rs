@@ -5,6 +5,7 @@ mod fetch;
 mod produce;
 mod waits;
 
+use crate::gateway::ReplyTo;
 use crate::status::Waiting;
 use fetch::FetchWaits;
 use protocol::PartitionKey;
@@ -14,6 +15,9 @@ pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};
 pub(crate) use fetch::FetchWait;
 pub(crate) use produce::{MarkerWait, ProduceWait};
 pub(crate) use waits::{AwaitedOffset, ResponsePosition};
+
+/// The purgatory looks for the writes of closed connections once it holds twice as many as after the last search, and this many more.
+const SWEEP_WRITES: usize = 512;
 
 #[derive(Default)]
 pub(super) struct Purgatory {
@@ -27,6 +31,8 @@ pub(super) struct Purgatory {
     fetches: FetchWaits,
     /// The partitions that a pause has changed. Traffic lists its own in an [`Agenda`](super::Agenda).
     touched: Vec<PartitionKey>,
+    /// The produce and delete requests that the last sweep has kept.
+    swept_len: usize,
 }
 
 impl Purgatory {
@@ -68,6 +74,22 @@ impl Purgatory {
     #[inline]
     pub fn next_produce_deadline(&self) -> i64 {
         self.produces.next_deadline().min(self.flushed_produces.next_deadline())
+    }
+
+    /// Removes and returns the produce and delete requests of closed connections, if they may have piled up. Their changes stay in the log.
+    pub fn sweep(&mut self, is_closed: impl Fn(ReplyTo) -> bool) -> Vec<ReplyTo> {
+        let len = self.produces.len() + self.flushed_produces.len() + self.deletes.len();
+        self.swept_len = self.swept_len.min(len);
+        if len < 2 * self.swept_len + SWEEP_WRITES {
+            return Vec::new();
+        }
+        let mut removed = Vec::new();
+        for waits in [&mut self.produces, &mut self.flushed_produces] {
+            removed.extend(waits.remove_abandoned(|wait| is_closed(wait.reply)).into_iter().map(|wait| wait.reply));
+        }
+        removed.extend(self.deletes.remove_abandoned(|wait| is_closed(wait.reply)).into_iter().map(|wait| wait.reply));
+        self.swept_len = len - removed.len();
+        removed
     }
 
     pub fn status(&self) -> Waiting {

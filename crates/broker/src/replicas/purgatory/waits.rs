@@ -149,6 +149,19 @@ impl<A: Delayed> Waits<A> {
         *self.deadline_ms.get_mut() = next_ms;
     }
 
+    /// Removes the requests whose responses nobody will read, and returns them.
+    pub fn remove_abandoned(&mut self, is_abandoned: impl Fn(&A) -> bool) -> Vec<A> {
+        let mut removed = Vec::new();
+        for mut stripe in self.by_partition.iter() {
+            stripe.retain(|_, parts| {
+                let abandoned = parts.extract_if(.., |part| is_abandoned(&part.wait.answer.lock()));
+                removed.extend(abandoned.filter_map(|part| self.release(part)));
+                !parts.is_empty()
+            });
+        }
+        removed
+    }
+
     pub fn check(&self) {
         if self.len() == 0 {
             return;
