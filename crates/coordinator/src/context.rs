@@ -38,7 +38,7 @@ pub enum Response {
 
 impl Response {
     /// Estimates the memory of a response that can be much larger than its request.
-    pub(crate) fn assignment_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 80;
         macro_rules! bytes_of {
             ($lists:expr, $name:ident) => {
@@ -50,6 +50,7 @@ impl Response {
         }
         match self {
             Response::Sync(response) => response.assignment.len(),
+            Response::Leave(response) => response.members.iter().map(|m| ENTRY_BYTES + m.member_id.len()).sum(),
             Response::ConsumerHeartbeat(response) => bytes_of!(response.assignment),
             Response::ShareHeartbeat(heartbeat) => bytes_of!(heartbeat.response.assignment),
             Response::StreamsHeartbeat(response) => {
@@ -328,7 +329,7 @@ impl Context {
         match last {
             Some(last) => {
                 let waiting = self.deferred.get(&last).map_or(0, Vec::len) + self.writes.len();
-                self.charge(last, response.assignment_bytes(), waiting);
+                self.charge(last, response.memory_bytes(), waiting);
                 self.deferred.entry(last).or_default().push((token, response));
             }
             None => self.respond(token, response),

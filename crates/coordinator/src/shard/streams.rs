@@ -43,7 +43,7 @@ impl GroupShard {
             ..Default::default()
         });
         let response = Response::StreamsHeartbeat(Box::new(response));
-        let bytes = response.assignment_bytes();
+        let bytes = response.memory_bytes();
         self.cx.respond_when_committed(&request.group_id, token, response);
         (request.member_epoch >= 0 && self.streams_epoch(&request.group_id) != epoch_before, bytes)
     }
