@@ -14,6 +14,7 @@ use crate::limits::{ClientKey, MemoryLedger};
 const RETRIED_ORPHANS_MAX: usize = 64;
 /// All clients together keep this many, because a producer with `acks=0` may close right after it has sent.
 const ORPHANS_MAX: usize = 4_096;
+/// One turn of the node drops at most this many orphans.
 const TURN_DROPS_MAX: usize = 128;
 /// The number of workers for requests without a large batch. The others have one worker.
 pub const VALIDATION_WORKERS: usize = 2;
@@ -84,7 +85,7 @@ impl FairTurns {
     }
 }
 
-/// What the requests of one kind of worker hold.
+/// The busy workers of one pool, and the memory of its requests.
 #[derive(Default)]
 struct PoolLoad {
     busy: usize,
