@@ -60,7 +60,15 @@ impl Response {
                 let hosts: usize = endpoints.map(|endpoint| ENTRY_BYTES + endpoint.user_endpoint.host.len()).sum();
                 hosts + bytes_of!(topics, topic) + bytes_of!(tasks, subtopology_id)
             }
-            _ => 0,
+            // These are small, or about as large as their requests.
+            Response::Join(_)
+            | Response::OffsetCommit(_)
+            | Response::OffsetDelete(_)
+            | Response::TxnOffsetCommit(_)
+            | Response::Deleted(_)
+            | Response::AlterShareOffsets(_)
+            | Response::DeleteShareOffsets(_)
+            | Response::ShareOperation(_) => 0,
         }
     }
 }
@@ -252,8 +260,7 @@ impl Context {
     /// Counts the bytes for the sender until the write has ended. A client that closes its connections can have any number waiting.
     fn charge(&mut self, ticket: Ticket, bytes: usize, waiting: usize) {
         if bytes >= COUNTED_BYTES || waiting > FEW_WAITING {
-            // The broker counts larger requests by itself.
-            let bytes = bytes + WAITING_BYTES + self.sender.request_bytes.min(32 << 10);
+            let bytes = bytes + WAITING_BYTES + self.sender.request_bytes;
             self.charges.entry(ticket).or_default().push((self.sender.key, bytes));
             *self.bytes_by_sender.entry(self.sender.key).or_default() += bytes;
         }

@@ -29,6 +29,8 @@ use crate::output::{Output, Progress, Staging};
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Other connections get their turn once the frames of one read have taken this long.
 const READ_TIME: Duration = Duration::from_millis(2);
+/// A connection that outlasts its peer's close by this many checks, which are half a second apart, is abandoned.
+const ABANDONED_CHECKS: u8 = 2;
 /// A frame with a reservation makes progress each time that it gets this fraction of its length.
 const PROGRESS_STEPS: usize = 16;
 /// The work on the compressed batches of one read, in decompressed bytes. The node deals with the rest.
@@ -109,6 +111,8 @@ pub struct Channel {
     pub is_queued: bool,
     /// The peer will send no more: read until the end, however short the reads.
     pub hung_up: bool,
+    /// The number of checks since then, up to [`ABANDONED_CHECKS`].
+    hung_up_checks: u8,
     pub write_blocked: bool,
     /// The channel is paused until its peer has read enough of the output.
     pub waits_for_reader: bool,
@@ -140,6 +144,7 @@ impl Channel {
             readable: false,
             is_queued: false,
             hung_up: false,
+            hung_up_checks: 0,
             write_blocked: false,
             waits_for_reader: false,
             last_active_ms: now_ms,
@@ -179,6 +184,28 @@ impl Channel {
             *checks = checks.saturating_add(1);
         }
         *checks
+    }
+
+    /// Returns true at the check that finds the connection abandoned.
+    pub fn check_hang_up(&mut self) -> bool {
+        if !self.hung_up || self.is_abandoned() {
+            return false;
+        }
+        self.hung_up_checks += 1;
+        self.is_abandoned()
+    }
+
+    /// The peer has closed the connection, but requests that wait keep this side from reading to its end. The channel then skips
+    /// the requests that expect a response. It still delivers records with `acks=0`, which nobody sends again.
+    ///
+    /// DIFFERS: Kafka keeps such a connection until its requests have ended or `connections.max.idle.ms` has passed.
+    pub fn is_abandoned(&self) -> bool {
+        self.hung_up_checks == ABANDONED_CHECKS
+    }
+
+    /// Whether the connection has to wait while the node holds it back.
+    fn has_to_wait(&self) -> bool {
+        !self.is_abandoned() || frames(self.reader.own()).next().is_some_and(|frame| !Node::expects_response(frame))
     }
 
     /// Writes as much as the socket accepts; see `Output::write`.
@@ -260,8 +287,12 @@ impl Channel {
         let is_out_of_turn =
             received.lane == Lane::Ordinary && self.lane_client().is_some_and(|it| at.ready.is_slow(it));
         let is_held_back = is_out_of_turn || self.is_held_back(at.node);
-        let mut inspections = received.inspections.into_iter();
+        let (mut inspections, is_abandoned) = (received.inspections.into_iter(), self.is_abandoned());
         let mut take = |frame: Payload<'_>| match is_held_back {
+            _ if is_abandoned && Node::expects_response(&frame) => {
+                inspections.next();
+                Delivery::Taken { is_secret: true, wants_more: true }
+            }
             true => Delivery::Retry,
             false => {
                 at.frames += 1;
@@ -274,7 +305,7 @@ impl Channel {
         };
         match taken {
             Err(error) => ReadEnd::Refused(error),
-            Ok(()) if self.is_held_back(at.node) => ReadEnd::Paused,
+            Ok(()) if self.is_held_back(at.node) && self.has_to_wait() => ReadEnd::Paused,
             // The buffer may still hold whole frames that the node did not accept.
             Ok(()) if received.is_last && !self.reader.has_frame() => ReadEnd::Drained,
             Ok(()) => ReadEnd::More,

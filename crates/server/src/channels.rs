@@ -163,7 +163,8 @@ impl Channels {
     }
 
     pub fn send(&mut self, token: Token, frame: Frame) {
-        let Some(channel) = self.all.get_mut(&token) else { return };
+        // A closed peer answers any bytes with a reset, which would end the connection before its last records are read.
+        let Some(channel) = self.all.get_mut(&token).filter(|channel| !channel.is_abandoned()) else { return };
         // A channel that already has output is on a list, or its socket is full.
         if channel.output.is_empty() {
             self.dirty.push(token);
@@ -415,6 +416,19 @@ impl Channels {
             && let Some(channel) = self.all.get_mut(&token)
         {
             queue(&mut self.ready, token, channel);
+        }
+    }
+
+    /// Reads on to the end of the connections that were held back since their peers closed them.
+    pub fn drain_abandoned(&mut self, node: &mut NodeLock) {
+        for (token, channel) in &mut self.all {
+            if let Purpose::Conn { id, .. } = channel.purpose
+                && channel.check_hang_up()
+            {
+                node.withdraw_request(id);
+                self.paused.remove(token);
+                queue(&mut self.ready, *token, channel);
+            }
         }
     }
 

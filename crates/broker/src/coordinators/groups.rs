@@ -19,7 +19,7 @@ use super::conditions::to_event;
 use super::memory::StateKind;
 use super::runtime::{Completion, Runtime};
 use super::{Coordinators, OffsetChange, Outcome};
-use crate::gateway::{Context, ReplyTo};
+use crate::gateway::{Context, ReplyTo, UNCOUNTED_BYTES};
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -148,7 +148,8 @@ impl Coordinators {
         }
         let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
         let (shard, token) = self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
-        shard.set_sender(Sender { request_bytes: body.len(), ..sender });
+        // The gateway counts larger requests by itself.
+        shard.set_sender(Sender { request_bytes: body.len().min(UNCOUNTED_BYTES), ..sender });
         Ok((shard, token))
     }
 

@@ -189,6 +189,10 @@ impl Connections {
         self.change(id, |_, flow| flow.pause());
     }
 
+    pub fn withdraw_request(&self, id: ConnId) {
+        self.change(id, |_, flow| flow.withdraw_request());
+    }
+
     pub fn set_pipelined(&self, id: ConnId, is_pipelined: bool) {
         self.change(id, |_, flow| flow.set_pipelined(is_pipelined));
     }

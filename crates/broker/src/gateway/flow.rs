@@ -114,6 +114,11 @@ impl Flow {
         is_admitted
     }
 
+    /// The request that [`Flow::admits`] has held back will not come again.
+    pub fn withdraw_request(&mut self) {
+        self.held_back = None;
+    }
+
     /// Sets whether another request may be handled while the current ones are in flight.
     pub fn set_pipelined(&mut self, is_pipelined: bool) {
         self.is_pipelined = is_pipelined;

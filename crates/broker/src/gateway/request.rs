@@ -105,6 +105,16 @@ impl Head {
         })
     }
 
+    /// Returns the `acks` of a produce request.
+    pub fn acks(&self, frame: &[u8]) -> Result<Option<i16>, DecodeError> {
+        if self.key != ApiKey::Produce {
+            return Ok(None);
+        }
+        let mut body = Reader::new(&frame[self.body_at..]);
+        let _transactional_id = body.nullable_string(self.key.is_flexible(self.version))?;
+        body.i16().map(Some)
+    }
+
     fn reply(&self, to: Destination) -> ReplyTo {
         ReplyTo { to, key: self.key, version: self.version, correlation_id: self.correlation_id }
     }
@@ -140,6 +150,12 @@ impl Gateway {
     pub fn admits(&self, conn: ConnId, head: &Result<Head, DecodeError>) -> bool {
         let Some(connection) = self.connections.get(conn) else { return true };
         connection.admits(head.as_ref().is_ok_and(|head| may_pipeline(head, connection)))
+    }
+
+    /// Forgets what the gateway knows of the request that waits for admission.
+    pub fn withdraw_request(&mut self, conn: ConnId) {
+        self.admission.delayed.remove(&conn);
+        self.connections.withdraw_request(conn);
     }
 
     /// Admits an ordinary produce or fetch request on an established connection. Everything else goes through [`Gateway::admits`],

@@ -41,6 +41,16 @@ impl Node {
         is_taken
     }
 
+    /// Reports that the driver will not submit the frame again that [`Node::frame`] has not taken.
+    pub fn withdraw_request(&mut self, conn: ConnId) {
+        self.gateway.withdraw_request(conn);
+    }
+
+    /// Returns false only for a produce request with `acks=0`.
+    pub fn expects_response(frame: &[u8]) -> bool {
+        Head::parse(frame).and_then(|head| head.acks(frame)) != Ok(Some(0))
+    }
+
     /// Whether a request is of an API that [`NodeThread::frame`](super::NodeThread::frame) may take.
     #[inline]
     pub fn is_traffic(frame: &[u8]) -> bool {

@@ -9,6 +9,7 @@ use broker::{ConnId, Frame, LinkId, Output};
 use mio::Token;
 use protocol::NodeId;
 use protocol::api::ApiKey;
+use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::wire::Uuid;
 use storage::mem::MemDisk;
 use storage::{Disk, MetaProperties};
@@ -171,20 +172,37 @@ fn framed(payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_be_bytes(), payload].concat()
 }
 
-/// Builds a request of version 2 with an empty client id.
-fn request(key: i16, id: i32, body: &[u8]) -> Vec<u8> {
-    framed(&[&key.to_be_bytes()[..], &[0, 2], &id.to_be_bytes(), &[0, 0], body].concat())
+/// Builds a request with an empty client id.
+fn request(key: i16, version: u8, id: i32, body: &[u8]) -> Vec<u8> {
+    framed(&[&key.to_be_bytes()[..], &[0, version], &id.to_be_bytes(), &[0, 0], body].concat())
 }
 
 fn api_versions(id: i32) -> Vec<u8> {
-    request(ApiKey::ApiVersions as i16, id, &[])
+    request(ApiKey::ApiVersions as i16, 2, id, &[])
+}
+
+/// The start of a list that has only partition 0 of the topic that [`create_topic`] creates.
+const PARTITION: &[u8] = b"\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
+
+fn produce(id: i32, acks: i16, value: &str) -> Vec<u8> {
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    batch.append(clock::now().wall_ms, None, Some(value.as_bytes()), &[]);
+    let body = [&[0xff; 2][..], &acks.to_be_bytes(), &i32::MAX.to_be_bytes(), PARTITION, &framed(&batch.build())];
+    request(ApiKey::Produce as i16, 3, id, &body.concat())
+}
+
+/// Fetches from offset 0, and waits for `min_bytes` without a time limit.
+fn fetch(id: i32, min_bytes: i32) -> Vec<u8> {
+    let most = i32::MAX.to_be_bytes();
+    let body = [&[0xff; 4][..], &most, &min_bytes.to_be_bytes(), &most, &[0], PARTITION, &[0; 8], &most];
+    request(ApiKey::Fetch as i16, 4, id, &body.concat())
 }
 
 /// Its response waits for a flush of the metadata log, whose result only the first loop receives.
 fn create_topic(id: i32) -> Vec<u8> {
     let (one, empty, timeout_ms) = (1i32.to_be_bytes(), [0; 4], i32::MAX.to_be_bytes());
     let body = [&one[..], b"\0\x01t", &one, &1i16.to_be_bytes(), &empty, &empty, &timeout_ms, &[0]];
-    request(ApiKey::CreateTopics as i16, id, &body.concat())
+    request(ApiKey::CreateTopics as i16, 2, id, &body.concat())
 }
 
 #[test]
@@ -246,12 +264,36 @@ fn a_close_follows_earlier_responses_and_frees_the_limit_of_the_address() {
         let (mut client, _) = fixture.connect(owner);
         let mut excess = Peer::new(TcpStream::connect(fixture.address).unwrap());
         fixture.run_until(BOTH, |_| excess.is_closed());
-        fixture.submit(owner, &mut client, &[api_versions(1), request(i16::MAX, 2, &[])].concat());
+        fixture.submit(owner, &mut client, &[api_versions(1), request(i16::MAX, 2, 2, &[])].concat());
         fixture.on(closer).finish_turn();
         fixture.run_until(&[owner], |_| client.is_closed());
         assert_eq!(client.correlation_ids(), [1]);
     }
     fixture.connect(FIRST);
+}
+
+#[test]
+fn a_connection_that_is_held_back_closes_after_its_peer_and_loses_no_record_with_acks_0() {
+    let mut fixture = Fixture::start("");
+    let (mut reader, _) = fixture.connect(FIRST);
+    fixture.submit(FIRST, &mut reader, &[create_topic(1), produce(2, -1, "first")].concat());
+    fixture.expect_responses(&mut reader, &[1, 2]);
+    let waiting = [fetch(1, i32::MAX), fetch(2, i32::MAX), produce(3, 1, "skipped")].concat();
+    for (thread, rest) in [(FIRST, Vec::new()), (SECOND, produce(4, 0, "kept"))] {
+        let (mut client, token) = fixture.connect(thread);
+        fixture.submit(thread, &mut client, &[&waiting[..], &rest].concat());
+        drop(client);
+        fixture.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).unwrap().hung_up);
+        let reactor = fixture.on(thread);
+        reactor.housekeeping();
+        reactor.housekeeping();
+        (reactor.housekeeping_ms, reactor.is_balance_due) = (i64::MAX, false);
+        fixture.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).is_none());
+    }
+    fixture.submit(FIRST, &mut reader, &[produce(3, -1, "last"), fetch(4, 1)].concat());
+    fixture.expect_responses(&mut reader, &[1, 2, 3, 4]);
+    let response = String::from_utf8_lossy(&reader.received);
+    assert_eq!(["first", "skipped", "kept", "last"].map(|value| response.contains(value)), [true, false, true, true]);
 }
 
 #[test]
