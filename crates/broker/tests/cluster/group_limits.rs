@@ -1,5 +1,6 @@
 //! One client reaches a limit of the group coordinator, and the others go on.
 
+use protocol::codec::Message;
 use protocol::messages::join_group_request::JoinGroupRequestProtocol;
 
 use super::limits::small_node;
@@ -17,6 +18,15 @@ fn joining(group: &str) -> ConsumerGroupHeartbeatRequest<'static> {
 }
 
 impl Cluster {
+    /// Sends the request on a new connection from `host`, and closes that.
+    fn is_answered_at_once(&mut self, host: u8, key: ApiKey, version: i16, request: &impl Message) -> bool {
+        self.reconnect_from(host);
+        let conn = self.send(1, key, version, request);
+        self.settle();
+        self.close(conn);
+        self.has_answer(conn)
+    }
+
     /// Returns the error, the member's epoch and the number of its partitions.
     fn consumer_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest<'_>) -> (ErrorCode, i32, usize) {
         let response = self.ask(1, ApiKey::ConsumerGroupHeartbeat, 1, request);
@@ -114,6 +124,21 @@ fn a_client_retries_while_its_large_writes_are_not_committed() {
 }
 
 #[test]
+fn responses_to_leaves_count_while_they_wait_for_a_write() {
+    let (mut cluster, _) = small_node();
+    cluster.consumer_heartbeat(&joining("g"));
+    cluster.hang_disk(1, "/data");
+    let second = ConsumerGroupHeartbeatRequest { member_id: "second".into(), ..joining("g") };
+    cluster.send(1, ApiKey::ConsumerGroupHeartbeat, 1, &second);
+    let members = vec![Default::default(); 700];
+    let request = LeaveGroupRequest { group_id: "g".into(), members, ..Default::default() };
+    let mut is_refused = |host| cluster.is_answered_at_once(host, ApiKey::LeaveGroup, 4, &request);
+    let accepted = (0..700).take_while(|_| !is_refused(1)).count();
+    assert!((500..600).contains(&accepted), "{accepted} responses of about 60 KB have filled 32 MiB");
+    assert!(!is_refused(2));
+}
+
+#[test]
 fn small_commits_of_closed_connections_count_while_they_are_not_committed() {
     use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 
@@ -123,13 +148,7 @@ fn small_commits_of_closed_connections_count_while_they_are_not_committed() {
         OffsetCommitRequestPartition { committed_metadata: Some("m".repeat(3_000).into()), ..Default::default() };
     let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions: vec![offset], ..Default::default() }];
     let request = OffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
-    let mut is_refused = |host| {
-        cluster.reconnect_from(host);
-        let conn = cluster.send(1, ApiKey::OffsetCommit, 8, &request);
-        cluster.settle();
-        cluster.close(conn);
-        cluster.has_answer(conn)
-    };
+    let mut is_refused = |host| cluster.is_answered_at_once(host, ApiKey::OffsetCommit, 8, &request);
     let accepted = (0..2_000).take_while(|_| !is_refused(1)).count();
     assert!((1_000..2_000).contains(&accepted), "{accepted}");
     assert!(!is_refused(2));
