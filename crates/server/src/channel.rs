@@ -31,6 +31,8 @@ const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 const READ_TIME: Duration = Duration::from_millis(2);
 /// A connection that outlasts its peer's close by this many checks, which are half a second apart, is abandoned.
 const ABANDONED_CHECKS: u8 = 2;
+/// A request that an abandoned connection skips counts like a small one that the node handles.
+const SKIP_TIME: Duration = Duration::from_micros(5);
 /// A frame with a reservation makes progress each time that it gets this fraction of its length.
 const PROGRESS_STEPS: usize = 16;
 /// The work on the compressed batches of one read, in decompressed bytes. The node deals with the rest.
@@ -289,9 +291,10 @@ impl Channel {
         let is_held_back = is_out_of_turn || self.is_held_back(at.node);
         let (mut inspections, is_abandoned) = (received.inspections.into_iter(), self.is_abandoned());
         let mut take = |frame: Payload<'_>| match is_held_back {
-            _ if is_abandoned && Node::expects_response(&frame) => {
+            _ if is_abandoned && !is_out_of_turn && Node::expects_response(&frame) => {
                 inspections.next();
-                Delivery::Taken { is_secret: true, wants_more: true }
+                at.took += SKIP_TIME;
+                Delivery::Taken { is_secret: true, wants_more: at.took < READ_TIME }
             }
             true => Delivery::Retry,
             false => {

@@ -33,7 +33,7 @@ const SCRATCHES_MAX: usize = 4;
 const ROOM_BYTES_MIN: usize = 64 * 1024;
 /// A turn ends after reading this many bytes, so that responses get sent.
 const TURN_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// A turn also ends after this many frames, because responses can be many times larger than tiny requests.
+/// A turn also ends after this many frames and closes, because responses can be many times larger than tiny requests.
 const TURN_FRAMES_MAX: usize = 1000;
 /// It also ends once its requests have taken this long.
 const TURN_TIME: Duration = Duration::from_millis(4);
@@ -203,6 +203,7 @@ impl Channels {
                 };
                 if let Some(end) = self.on_read(token, end, node) {
                     over.push((token, end));
+                    frames += 1;
                 }
             }
             // Connections that are still ready wait for the next turn, unless this turn has done little work.

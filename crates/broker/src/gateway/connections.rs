@@ -294,6 +294,10 @@ impl Connection {
         self.flow.lock().is_waiting()
     }
 
+    pub fn pending_close_reason(&self) -> Option<String> {
+        self.flow.lock().pending_close().map(|close| close.reason.clone())
+    }
+
     /// See [`Flow::admits`].
     #[inline]
     pub fn admits(&self, pipelined: bool) -> bool {

@@ -128,6 +128,10 @@ impl Flow {
         self.muted_until_ms
     }
 
+    pub fn pending_close(&self) -> Option<&DelayedClose> {
+        self.closes_after_mute.as_deref()
+    }
+
     /// An existing longer mute stays in effect.
     pub fn mute(&mut self, until_ms: i64, then: Option<DelayedClose>) {
         self.muted_until_ms = self.muted_until_ms.max(Some(until_ms));

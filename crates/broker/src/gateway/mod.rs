@@ -152,6 +152,10 @@ impl Gateway {
         }
     }
 
+    pub fn pending_close_reason(&self, conn: ConnId) -> Option<String> {
+        self.connections.get(conn)?.pending_close_reason()
+    }
+
     pub fn is_open(&self, conn: ConnId) -> bool {
         self.connections.get(conn).is_some()
     }

@@ -294,6 +294,11 @@ impl Node {
         self.gateway.charge_time(conn, nanos, now);
     }
 
+    /// Returns the reason for which the node is going to close the connection after a delay.
+    pub fn pending_close_reason(&self, conn: ConnId) -> Option<String> {
+        self.gateway.pending_close_reason(conn)
+    }
+
     /// Reports that the peer closed the connection or that it broke.
     pub fn closed(&mut self, conn: ConnId, now: Now) {
         self.schedule.require_full_turn();

@@ -133,6 +133,11 @@ impl Context {
         let Some(purpose) = self.channels.remove(token).map(|channel| channel.purpose) else { return };
         // The first thread and the node must learn of it together.
         self.node.pause();
+        let complaint = match purpose {
+            // A failed login is logged even if the client does not wait for the refusal.
+            Purpose::Conn { id, .. } => complaint.or_else(|| self.node.pending_close_reason(id)),
+            Purpose::Link { .. } => complaint,
+        };
         self.node.shared().on_closed(token, ClosedChannel { purpose, complaint });
         match purpose {
             Purpose::Conn { id, .. } => self.node.closed(id, clock::now()),

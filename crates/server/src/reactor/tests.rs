@@ -125,6 +125,16 @@ impl Fixture {
         });
     }
 
+    /// Closes a client whose connection is held back, and runs the checks that find it.
+    fn abandon(&mut self, thread: usize, (client, token): (Peer, Token)) {
+        drop(client);
+        self.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).unwrap().hung_up);
+        let reactor = self.on(thread);
+        reactor.housekeeping();
+        reactor.housekeeping();
+        (reactor.housekeeping_ms, reactor.is_balance_due) = (i64::MAX, false);
+    }
+
     /// Lets a loop carry out an effect as if the node had emitted it.
     fn emit(&mut self, thread: usize, effect: Effect) {
         self.on(thread).cx.route_effects(|_, effects| effects.push(effect));
@@ -282,18 +292,45 @@ fn a_connection_that_is_held_back_closes_after_its_peer_and_loses_no_record_with
     for (thread, rest) in [(FIRST, Vec::new()), (SECOND, produce(4, 0, "kept"))] {
         let (mut client, token) = fixture.connect(thread);
         fixture.submit(thread, &mut client, &[&waiting[..], &rest].concat());
-        drop(client);
-        fixture.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).unwrap().hung_up);
-        let reactor = fixture.on(thread);
-        reactor.housekeeping();
-        reactor.housekeeping();
-        (reactor.housekeeping_ms, reactor.is_balance_due) = (i64::MAX, false);
+        fixture.abandon(thread, (client, token));
         fixture.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).is_none());
     }
     fixture.submit(FIRST, &mut reader, &[produce(3, -1, "last"), fetch(4, 1)].concat());
     fixture.expect_responses(&mut reader, &[1, 2, 3, 4]);
     let response = String::from_utf8_lossy(&reader.received);
     assert_eq!(["first", "skipped", "kept", "last"].map(|value| response.contains(value)), [true, false, true, true]);
+}
+
+#[test]
+fn the_skipped_requests_of_a_closed_connection_count_towards_the_turn() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(SECOND);
+    let waiting = [create_topic(1), produce(2, -1, "first"), fetch(3, i32::MAX), fetch(4, i32::MAX)].concat();
+    fixture.submit(SECOND, &mut client, &[waiting, api_versions(5).repeat(2_000)].concat());
+    fixture.expect_responses(&mut client, &[1, 2]);
+    fixture.abandon(SECOND, (client, token));
+    let second = fixture.on(SECOND);
+    second.handle_events(POLL);
+    assert!(second.cx.channels.get(token).is_some_and(|channel| channel.reader.has_frame()));
+    fixture.run_until(BOTH, |fixture| fixture.on(SECOND).cx.channels.get(token).is_none());
+}
+
+#[test]
+fn a_failed_login_is_reported_if_the_client_does_not_wait_for_the_refusal() {
+    let mut fixture = Fixture::start(
+        "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT\ninter.broker.listener.name=PLAINTEXT\n\
+         sasl.enabled.mechanisms=PLAIN\nsasl.mechanism.inter.broker.protocol=PLAIN\n\
+         listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
+         username=\"a\" password=\"b\" user_a=\"b\";\nconnection.failed.authentication.delay.ms=500000",
+    );
+    let (mut client, token) = fixture.connect(SECOND);
+    fixture.submit(SECOND, &mut client, &request(ApiKey::SaslHandshake as i16, 1, 1, b"\0\x05PLAIN"));
+    fixture.expect_responses(&mut client, &[1]);
+    fixture.submit(SECOND, &mut client, &request(ApiKey::SaslAuthenticate as i16, 1, 2, &framed(b"\0a\0wrong")));
+    fixture.abandon(SECOND, (client, token));
+    fixture.run_until(&[SECOND], |fixture| fixture.on(SECOND).cx.channels.get(token).is_none());
+    let complaint = fixture.on(FIRST).cx.node.shared().next_closed().unwrap().complaint;
+    assert!(complaint.is_some_and(|complaint| complaint.contains("PLAIN")));
 }
 
 #[test]
