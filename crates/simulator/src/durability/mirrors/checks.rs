@@ -20,6 +20,8 @@ pub struct ReplicaLog {
     pub offsets: Range<i64>,
     /// The keys are the batches' last offsets.
     pub batches: BTreeMap<i64, Vec<u8>>,
+    /// The offset from which a follower's records are not committed. A leader has none.
+    uncommitted_from: Option<i64>,
     /// The broker has reported damage, such as first batches that a truncation has left out.
     pub is_repairing: bool,
     /// The id at each offset.
@@ -32,6 +34,7 @@ impl ReplicaLog {
         let is_repairing = status.damaged_replicas > 0;
         let status = status.partitions.iter().find(|p| p.topic == topic && p.partition == number)?;
         let mut log = ReplicaLog { offsets: status.log_start..status.log_end, is_repairing, ..Default::default() };
+        log.uncommitted_from = (!status.is_leader).then_some(status.high_watermark);
         let bytes = rig.disk(id).files_with(Path::new(&format!("{}/{topic}-{number}", LOG_DIRS[0])), ".log").concat();
         let (mut rest, mut scratch) = (&bytes[..], Scratch::default());
         for batch in Batches::new(&bytes).map_while(Result::ok) {
@@ -87,7 +90,9 @@ impl Sites {
         let state = self.on(Destination).contact().and_then(|(_, image)| image.topic(topic)?.partitions.get(&number));
         for id in state.map(|state| state.isr.to_vec()).unwrap_or_default() {
             let copy = ReplicaLog::read(&self.rig, id.0, partition).unwrap_or_default();
-            let at = copy.difference(&source, topic == COMPACTED);
+            // A follower learns of its leader's truncation only with its next fetch.
+            let is_settled = |at: &i64| copy.uncommitted_from.is_none_or(|from| *at < from);
+            let at = copy.difference(&source, topic == COMPACTED).filter(is_settled);
             ensure!(at.is_none(), "{partition:?} on broker {id} differs from the source at {at:?}");
         }
         Ok(())
