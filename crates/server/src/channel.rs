@@ -198,16 +198,16 @@ impl Channel {
     }
 
     /// The peer has closed the connection, but requests that wait keep this side from reading to its end. The channel then skips
-    /// the requests that expect a response. It still delivers records with `acks=0`, which nobody sends again.
+    /// its requests, apart from those of [`Node::outlives_client`].
     ///
     /// DIFFERS: Kafka keeps such a connection until its requests have ended or `connections.max.idle.ms` has passed.
-    pub fn is_abandoned(&self) -> bool {
+    fn is_abandoned(&self) -> bool {
         self.hung_up_checks == ABANDONED_CHECKS
     }
 
     /// Whether the connection has to wait while the node holds it back.
     fn has_to_wait(&self) -> bool {
-        !self.is_abandoned() || frames(self.reader.own()).next().is_some_and(|frame| !Node::expects_response(frame))
+        !self.is_abandoned() || frames(self.reader.own()).next().is_some_and(Node::outlives_client)
     }
 
     /// Writes as much as the socket accepts; see `Output::write`.
@@ -291,7 +291,7 @@ impl Channel {
         let is_held_back = is_out_of_turn || self.is_held_back(at.node);
         let (mut inspections, is_abandoned) = (received.inspections.into_iter(), self.is_abandoned());
         let mut take = |frame: Payload<'_>| match is_held_back {
-            _ if is_abandoned && !is_out_of_turn && Node::expects_response(&frame) => {
+            _ if is_abandoned && !is_out_of_turn && !Node::outlives_client(&frame) => {
                 inspections.next();
                 at.took += SKIP_TIME;
                 Delivery::Taken { is_secret: true, wants_more: at.took < READ_TIME }

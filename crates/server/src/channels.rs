@@ -163,8 +163,7 @@ impl Channels {
     }
 
     pub fn send(&mut self, token: Token, frame: Frame) {
-        // A closed peer answers any bytes with a reset, which would end the connection before its last records are read.
-        let Some(channel) = self.all.get_mut(&token).filter(|channel| !channel.is_abandoned()) else { return };
+        let Some(channel) = self.all.get_mut(&token) else { return };
         // A channel that already has output is on a list, or its socket is full.
         if channel.output.is_empty() {
             self.dirty.push(token);

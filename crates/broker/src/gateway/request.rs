@@ -106,13 +106,10 @@ impl Head {
     }
 
     /// Returns the `acks` of a produce request.
-    pub fn acks(&self, frame: &[u8]) -> Result<Option<i16>, DecodeError> {
-        if self.key != ApiKey::Produce {
-            return Ok(None);
-        }
+    pub fn acks(&self, frame: &[u8]) -> Result<i16, DecodeError> {
         let mut body = Reader::new(&frame[self.body_at..]);
         let _transactional_id = body.nullable_string(self.key.is_flexible(self.version))?;
-        body.i16().map(Some)
+        body.i16()
     }
 
     fn reply(&self, to: Destination) -> ReplyTo {

@@ -46,9 +46,21 @@ impl Node {
         self.gateway.withdraw_request(conn);
     }
 
-    /// Returns false only for a produce request with `acks=0`.
-    pub fn expects_response(frame: &[u8]) -> bool {
-        Head::parse(frame).and_then(|head| head.acks(frame)) != Ok(Some(0))
+    /// Whether a request has to be handled although its client has closed the connection. Nobody sends records with `acks=0` again,
+    /// or the requests with which a client shuts down. Without its leave, a group would wait for the member's session timeout.
+    pub fn outlives_client(frame: &[u8]) -> bool {
+        Head::parse(frame).is_ok_and(|head| match head.key {
+            ApiKey::Produce => head.acks(frame) == Ok(0),
+            ApiKey::LeaveGroup
+            | ApiKey::ConsumerGroupHeartbeat
+            | ApiKey::ShareGroupHeartbeat
+            | ApiKey::StreamsGroupHeartbeat
+            | ApiKey::OffsetCommit
+            | ApiKey::ShareFetch
+            | ApiKey::ShareAcknowledge
+            | ApiKey::EndTxn => true,
+            _ => false,
+        })
     }
 
     /// Whether a request is of an API that [`NodeThread::frame`](super::NodeThread::frame) may take.

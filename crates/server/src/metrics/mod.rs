@@ -34,7 +34,7 @@ pub use reference::reference;
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     /// By API key and version; −1 stands for an unknown key or version.
-    requests: BTreeMap<(i16, i16), u64>,
+    pub requests: BTreeMap<(i16, i16), u64>,
     /// By API key.
     times: Vec<Option<Box<Times>>>,
     /// Fetches are counted a second time, for consumers and for followers.

@@ -128,7 +128,7 @@ impl Fixture {
     /// Closes a client whose connection is held back, and runs the checks that find it.
     fn abandon(&mut self, thread: usize, (client, token): (Peer, Token)) {
         drop(client);
-        self.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).unwrap().hung_up);
+        self.run_until(&[thread], |fixture| fixture.on(thread).cx.channels.get(token).unwrap().hung_up);
         let reactor = self.on(thread);
         reactor.housekeeping();
         reactor.housekeeping();
@@ -299,6 +299,19 @@ fn a_connection_that_is_held_back_closes_after_its_peer_and_loses_no_record_with
     fixture.expect_responses(&mut reader, &[1, 2, 3, 4]);
     let response = String::from_utf8_lossy(&reader.received);
     assert_eq!(["first", "skipped", "kept", "last"].map(|value| response.contains(value)), [true, false, true, true]);
+}
+
+#[test]
+fn the_leave_of_a_closed_connection_waits_for_its_turn() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(SECOND);
+    let leave = request(ApiKey::LeaveGroup as i16, 2, 3, b"\0\x01g\0\x01m");
+    fixture.submit(SECOND, &mut client, &[&create_topic(1)[..], &api_versions(2), &leave].concat());
+    fixture.abandon(SECOND, (client, token));
+    fixture.run_until(&[SECOND], |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().reader.own() == leave);
+    fixture.run_until(BOTH, |fixture| fixture.on(SECOND).cx.channels.get(token).is_none());
+    let handled = Vec::from_iter(fixture.on(SECOND).cx.metrics.requests.keys().copied());
+    assert_eq!(handled, [(ApiKey::LeaveGroup as i16, 2)]);
 }
 
 #[test]
