@@ -148,7 +148,7 @@ impl Reactor {
     fn timeout(&mut self) -> Duration {
         let cx = &mut self.cx;
         let services_ms = self.services.as_ref().map_or(i64::MAX, |services| services.next_deadline());
-        if cx.needs_turn || !cx.node.writes.is_empty() {
+        if cx.needs_turn || cx.has_unreported_closes() || !cx.node.writes.is_empty() {
             return Duration::ZERO;
         }
         let (node_ms, mut shared) = (cx.node.next_deadline(), cx.node.shared());
@@ -170,6 +170,7 @@ impl Reactor {
             logging::end(&format!("waiting for events failed: {error}"));
         }
         cx.node.shared().woke(cx.thread);
+        cx.begin_turn();
         cx.close_all(broken);
         if let Some(services) = services {
             services.on_events(cx, events);

@@ -11,6 +11,9 @@ use crate::limits::{ClientKey, MemoryLedger};
 
 /// The request of a closed connection may still be carried out. It counts until its response, or for this long.
 const ORPHAN_MS: i64 = 30_000;
+/// A client that holds this much adds nothing, however large the budget is. An append, a timeout or a close takes time for each
+/// partition of a waiting request, and the client can make them all due at once.
+const CLIENT_BYTES_MAX: usize = 128 << 20;
 
 struct Charge {
     client: ClientKey,
@@ -45,9 +48,10 @@ impl RequestMemory {
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
         let ledger = &self.charges.lock().ledger;
         let (held, others) = (ledger.held_by(client), || ledger.total() - ledger.largest());
-        ledger.allows(client, bytes, limit)
-            || (held <= limit / 32 && others() <= limit / 2)
-            || (held + bytes <= limit / 32 && others() <= 2 * limit)
+        held < CLIENT_BYTES_MAX
+            && (ledger.allows(client, bytes, limit)
+                || (held <= limit / 32 && others() <= limit / 2)
+                || (held + bytes <= limit / 32 && others() <= 2 * limit))
     }
 
     pub fn charge(&self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {
@@ -104,5 +108,6 @@ mod tests {
         assert!(!memory.allows(third, 100 << 20, LIMIT) && memory.allows(third, 1 << 20, LIMIT));
         memory.charge((ConnId(4), Slot::FIRST), second, 60 << 20, true);
         assert!(memory.allows(third, 1 << 20, LIMIT));
+        assert!(!memory.allows(heavy, 1 << 20, 100 * LIMIT), "a large budget gives one client no more");
     }
 }

@@ -57,8 +57,8 @@ impl Node {
             | ApiKey::StreamsGroupHeartbeat
             | ApiKey::OffsetCommit
             | ApiKey::ShareFetch
-            | ApiKey::ShareAcknowledge
-            | ApiKey::EndTxn => true,
+            | ApiKey::ShareAcknowledge => true,
+            // That includes EndTxn, which could otherwise commit a transaction without its skipped records.
             _ => false,
         })
     }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::Shutdown;
+use std::time::{Duration, Instant};
 
 use broker::{Effect, HostFault, Job, LinkId, Node, Work};
 use mio::net::TcpStream;
@@ -16,6 +17,9 @@ use crate::metrics::Metrics;
 use crate::node_lock::NodeLock;
 use crate::shared::{ClosedChannel, FIRST, ThreadMessage};
 use crate::{clock, platform};
+
+/// The node gets this much time in each turn to drop what waits on clients' closed connections. A client can close thousands at once.
+pub const CLOSE_TIME: Duration = Duration::from_millis(4);
 
 pub struct Context {
     /// The number of this loop's thread.
@@ -30,12 +34,16 @@ pub struct Context {
     effects: Vec<Effect>,
     /// The messages that this thread has taken and has yet to handle.
     inbox: VecDeque<ThreadMessage>,
+    /// The clients' connections whose sockets are closed, and which the node still takes for open.
+    closes: VecDeque<(Token, ClosedChannel)>,
+    /// The part of [`CLOSE_TIME`] that this turn has used.
+    pub close_time: Duration,
 }
 
 impl Context {
     pub fn new(thread: usize, poll: Poll, mut node: NodeLock) -> Context {
-        let (channels, (effects, inbox)) = (Channels::new(&mut node), Default::default());
-        Context { thread, poll, node, channels, metrics: Metrics::default(), needs_turn: false, effects, inbox }
+        let (channels, (metrics, effects, inbox, closes, close_time)) = (Channels::new(&mut node), Default::default());
+        Context { thread, poll, node, channels, metrics, needs_turn: false, effects, inbox, closes, close_time }
     }
 
     pub fn register(&self, stream: &mut TcpStream, token: Token) -> io::Result<()> {
@@ -130,15 +138,47 @@ impl Context {
 
     /// Cleans up a connection of this thread that either side has closed. The first thread logs the complaint.
     pub fn on_closed(&mut self, token: Token, complaint: Option<String>) {
-        let Some(purpose) = self.channels.remove(token).map(|channel| channel.purpose) else { return };
-        // The first thread and the node must learn of it together.
-        self.node.pause();
+        let Some(Channel { purpose, is_from_node, .. }) = self.channels.remove(token) else { return };
         let complaint = match purpose {
             // A failed login is logged even if the client does not wait for the refusal.
             Purpose::Conn { id, .. } => complaint.or_else(|| self.node.pending_close_reason(id)),
             Purpose::Link { .. } => complaint,
         };
-        self.node.shared().on_closed(token, ClosedChannel { purpose, complaint });
+        let closed = ClosedChannel { purpose, complaint };
+        // The close of a node's connection can be the first sign of its death.
+        if is_from_node {
+            return self.report_close(token, closed);
+        }
+        self.closes.push_back((token, closed));
+        self.report_closes();
+    }
+
+    pub fn has_unreported_closes(&self) -> bool {
+        !self.closes.is_empty()
+    }
+
+    /// Begins a turn with the closes for which the last one had no time.
+    pub fn begin_turn(&mut self) {
+        self.close_time = Duration::ZERO;
+        self.report_closes();
+    }
+
+    fn report_closes(&mut self) {
+        while self.close_time < CLOSE_TIME
+            && let Some((token, closed)) = self.closes.pop_front()
+        {
+            self.node.pause();
+            let before = Instant::now();
+            self.report_close(token, closed);
+            self.close_time += before.elapsed();
+        }
+    }
+
+    fn report_close(&mut self, token: Token, closed: ClosedChannel) {
+        let purpose = closed.purpose;
+        // The first thread and the node must learn of it together.
+        self.node.pause();
+        self.node.shared().on_closed(token, closed);
         match purpose {
             Purpose::Conn { id, .. } => self.node.closed(id, clock::now()),
             Purpose::Link { id, .. } => {

@@ -347,6 +347,19 @@ fn a_failed_login_is_reported_if_the_client_does_not_wait_for_the_refusal() {
 }
 
 #[test]
+fn closes_beyond_their_share_of_a_turn_reach_the_node_in_the_next_one() {
+    let mut fixture = Fixture::start("");
+    let (_client, token) = fixture.connect(SECOND);
+    let (second, conn) = (fixture.on(SECOND), ConnId(token.0 as u64));
+    second.cx.close_time = context::CLOSE_TIME;
+    second.cx.close_all([token]);
+    second.finish_turn();
+    assert!(second.cx.node.may_read(conn) && second.timeout().is_zero());
+    second.handle_events(POLL);
+    assert!(!second.cx.node.may_read(conn));
+}
+
+#[test]
 fn a_refusal_on_the_second_loop_is_counted() {
     let mut fixture = Fixture::start("");
     let (_client, token) = fixture.connect(SECOND);
