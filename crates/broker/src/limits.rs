@@ -17,6 +17,9 @@ use crate::world::World;
 pub(crate) const SMALL_FRAME_BYTES: usize = 4 << 10;
 /// See [`protocol::request_size::RequestSize::expanded_bytes`].
 pub(crate) const EXPANDED_BYTES_MAX: usize = 32 << 20;
+/// A client whose waiting requests take this much adds none, however large the budget is. An append, a timeout or a close takes time for each
+/// partition of a waiting request, and the client can make them all due at once.
+pub(crate) const CLIENT_REQUEST_BYTES_MAX: usize = 128 << 20;
 /// The work on the batches of one produce request, in decompressed bytes.
 pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// Fetch responses are bounded by `fetch.max.bytes` instead.
@@ -202,6 +205,13 @@ impl fmt::Display for Limit {
             }
             Limit::Forwards => return write!(f, "too many of the client's requests wait for the controller"),
             Limit::Frames(bytes) => ("incomplete requests", bytes),
+            Limit::Requests(bytes) if bytes > CLIENT_REQUEST_BYTES_MAX => {
+                let (own, all) = (mib(CLIENT_REQUEST_BYTES_MAX), mib(bytes));
+                return write!(
+                    f,
+                    "the client has used up its {own} MiB for waiting requests, or its share of all {all} MiB"
+                );
+            }
             Limit::Requests(bytes) => ("waiting requests", bytes),
             Limit::Orphans(bytes) => {
                 let what = "for waiting requests whose connections have closed (zwirn.memory.max.bytes)";

@@ -29,6 +29,8 @@ use crate::output::{Output, Progress, Staging};
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Other connections get their turn once the frames of one read have taken this long.
 const READ_TIME: Duration = Duration::from_millis(2);
+/// See [`TurnClock`].
+const TURN_MS_MAX: i64 = 10;
 /// A connection that outlasts its peer's close by this many checks, which are half a second apart, is abandoned.
 const ABANDONED_CHECKS: u8 = 2;
 /// A request that an abandoned connection skips counts like a small one that the node handles.
@@ -299,7 +301,8 @@ impl Channel {
             true => Delivery::Retry,
             false => {
                 at.frames += 1;
-                hand_on(purpose, (frame, inspections.next().unwrap_or_default()), (at.node, at.metrics), &mut at.took)
+                let inspection = inspections.next().unwrap_or_default();
+                hand_on(purpose, (frame, inspection), (at.node, at.metrics), (&mut at.took, at.turn))
             }
         };
         let taken = match received.is_shared {
@@ -361,13 +364,27 @@ pub struct HandOn<'a> {
     pub frames: usize,
     /// The time that the node has taken for the requests among them.
     pub took: Duration,
+    pub turn: &'a mut TurnClock,
+}
+
+/// Ends a turn by the time that has passed, because each request can wait for another thread's pause.
+#[derive(Default)]
+pub struct TurnClock {
+    first_request_ms: Option<i64>,
+    pub is_over: bool,
+}
+
+impl TurnClock {
+    fn on_request(&mut self, now: Now) {
+        self.is_over = now.mono_ms - *self.first_request_ms.get_or_insert(now.mono_ms) >= TURN_MS_MAX;
+    }
 }
 
 fn hand_on(
     purpose: Purpose,
     (frame, inspection): (Payload<'_>, Inspection),
     (node, metrics): (&mut NodeLock, &mut Metrics),
-    total: &mut Duration,
+    (total, turn): (&mut Duration, &mut TurnClock),
 ) -> Delivery {
     let (id, peer) = match purpose {
         Purpose::Conn { id, peer, .. } => (id, peer),
@@ -380,6 +397,7 @@ fn hand_on(
     };
     let Offer { is_taken, is_token, now, took } = offer(id, frame, inspection, node);
     *total += took;
+    turn.on_request(now);
     if !is_taken {
         return Delivery::Retry;
     }
@@ -387,7 +405,7 @@ fn hand_on(
     metrics.count_request(request, took, now.mono_ms);
     logging::log_request(peer, request);
     let is_secret = is_token || frame.starts_with(&(ApiKey::SaslAuthenticate as i16).to_be_bytes());
-    Delivery::Taken { is_secret, wants_more: *total < READ_TIME && node.may_read(id) }
+    Delivery::Taken { is_secret, wants_more: *total < READ_TIME && !turn.is_over && node.may_read(id) }
 }
 
 struct Offer {

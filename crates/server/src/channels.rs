@@ -17,7 +17,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
-use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation};
+use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation, TurnClock};
 use crate::clock;
 use crate::frame::Budget;
 use crate::load_meter::LoadMeter;
@@ -176,7 +176,7 @@ impl Channels {
     /// that have ended.
     pub fn hand_on(&mut self, node: &mut NodeLock, mut pass: Pass, metrics: &mut Metrics) -> Vec<(Token, ReadEnd)> {
         let (mut over, (mut bytes, mut frames)) = (Vec::new(), self.interrupted.take().unwrap_or_default());
-        let mut took = Duration::ZERO;
+        let (mut took, mut turn) = (Duration::ZERO, TurnClock::default());
         loop {
             for (token, received) in pass {
                 let Some(channel) = self.all.get_mut(&token) else { continue };
@@ -186,8 +186,8 @@ impl Channels {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
                         let (lane, inspected, work) = (received.lane, received.took, received.len as u64 + CALL_WORK);
-                        let (budget, ready) = (&mut self.budget, &self.ready);
-                        let mut at = HandOn { node, budget, metrics, ready, frames: 0, took: Duration::ZERO };
+                        let (budget, ready, turn) = (&mut self.budget, &self.ready, &mut turn);
+                        let mut at = HandOn { node, budget, metrics, ready, frames: 0, took: Duration::ZERO, turn };
                         let end = channel.hand_on(received, (&mut self.scratches[0], place), &mut at);
                         frames += at.frames;
                         let read_took = inspected + at.took;
@@ -206,7 +206,8 @@ impl Channels {
                 }
             }
             // Connections that are still ready wait for the next turn, unless this turn has done little work.
-            if self.ready.is_empty() || bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX || took >= TURN_TIME {
+            let is_long = bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX || took >= TURN_TIME || turn.is_over;
+            if self.ready.is_empty() || is_long {
                 return over;
             }
             if self.scratches.iter().filter(|scratch| Arc::strong_count(scratch) > 1).count() == SCRATCHES_MAX {

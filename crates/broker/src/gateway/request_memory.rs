@@ -7,14 +7,10 @@ use locks::Mutex;
 
 use super::flow::Slot;
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::{CLIENT_REQUEST_BYTES_MAX, ClientKey, MemoryLedger};
 
 /// The request of a closed connection may still be carried out. It counts until its response, or for this long.
 const ORPHAN_MS: i64 = 30_000;
-/// A client that holds this much adds nothing, however large the budget is. An append, a timeout or a close takes time for each
-/// partition of a waiting request, and the client can make them all due at once.
-const CLIENT_BYTES_MAX: usize = 128 << 20;
-
 struct Charge {
     client: ClientKey,
     bytes: usize,
@@ -48,7 +44,7 @@ impl RequestMemory {
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
         let ledger = &self.charges.lock().ledger;
         let (held, others) = (ledger.held_by(client), || ledger.total() - ledger.largest());
-        held < CLIENT_BYTES_MAX
+        held < CLIENT_REQUEST_BYTES_MAX
             && (ledger.allows(client, bytes, limit)
                 || (held <= limit / 32 && others() <= limit / 2)
                 || (held + bytes <= limit / 32 && others() <= 2 * limit))

@@ -7,6 +7,7 @@ use protocol::{NodeId, PartitionKey};
 use storage::{StorageError, Truncation};
 
 use super::fetch::read_queue::ReadQueries;
+use super::fetch::rechecks::CheckRate;
 use super::fetch::sessions::Wakeups;
 use super::pacing::LatencySum;
 use super::{FetchWait, FetcherId, Outcome};
@@ -21,6 +22,7 @@ pub(crate) struct Agenda {
     pub(super) touched: Vec<PartitionKey>,
     /// The waiting fetches to check again.
     pub(super) wakeups: Wakeups,
+    pub(super) check_rate: CheckRate,
     /// The fetchers that may have a request to send.
     pub(super) fetchers: Vec<FetcherId>,
     /// The pacer gets this in the next full turn.

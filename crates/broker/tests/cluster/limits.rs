@@ -358,6 +358,35 @@ fn closed_connections_take_only_their_own_fetches_out_of_the_purgatory() {
 }
 
 #[test]
+fn clients_take_turns_when_an_append_or_a_deadline_wakes_many_wide_fetches() {
+    for max_wait_ms in [600_000, 1_000] {
+        let (mut cluster, topic) = small_node();
+        let mut request = FetchRequest { max_wait_ms, ..fetch_request(topic, 0) };
+        let first = request.topics[0].partitions[0].clone();
+        request.topics[0].partitions =
+            (0..30).map(|partition| fetch_request::FetchPartition { partition, ..first.clone() }).collect();
+        let mut fetch_from = |host| {
+            cluster.reconnect_from(host);
+            cluster.send(1, ApiKey::Fetch, 17, &request)
+        };
+        let (crowd, other) = (Vec::from_iter((0..1_000).map(|_| fetch_from(1))), fetch_from(2));
+        if max_wait_ms > 1_000 {
+            cluster.reconnect_from(3);
+            cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(0)]));
+        }
+        assert!((0..2_000).any(|_| {
+            cluster.run(1);
+            cluster.has_answer(other)
+        }));
+        let answered = crowd.iter().filter(|conn| cluster.has_answer(**conn)).count();
+        assert!((100..500).contains(&answered), "{answered}");
+        cluster.close(crowd[900]);
+        cluster.run(500);
+        assert_eq!(crowd.iter().filter(|conn| cluster.has_answer(**conn)).count(), 999);
+    }
+}
+
+#[test]
 fn produce_requests_of_closed_connections_do_not_pile_up_in_the_purgatory() {
     let (mut cluster, topic) = small_node();
     cluster.hang_disk(1, "/data");

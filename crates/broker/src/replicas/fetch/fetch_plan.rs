@@ -15,7 +15,7 @@ use super::reading::SentState;
 use crate::planted::PlantedFaults;
 use crate::replicas::pacing::Pacer;
 use crate::replicas::throttles::Throttles;
-use crate::replicas::{Agenda, FetchWait, Notice, Outcome, Purgatory, Replica, ReplicaTable, Sessions, World};
+use crate::replicas::{Agenda, FetchWait, Notice, Purgatory, Replica, ReplicaTable, Sessions, World};
 
 /// After this many repeated reads, a fetch waits for its deadline or for the next change.
 const REREADS_MAX: u8 = 3;
@@ -121,37 +121,13 @@ impl FetchPlanner<'_> {
         self.sessions.unwatch(id, &wait.source);
     }
 
-    fn load_or_answer(&self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
+    pub(super) fn load_or_answer(&self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
         let reads = self.cold_reads(&wait, &plan, world);
         if reads.is_empty() {
             return Some(ReadyFetch { wait, plan: Some(plan) });
         }
         self.notices.push(Notice::ColdFetch(Box::new(wait), reads));
         None
-    }
-
-    /// A partition of a waiting fetch has changed.
-    pub fn recheck_fetch(&self, id: u64, agenda: &mut Agenda, world: &World<'_>) {
-        let Some(wait) = self.purgatory.fetches().take(id) else { return };
-        let plan = self.plan_fetch(&wait, world);
-        if self.has_enough(&wait, &plan) {
-            self.end_wait(id, &wait);
-            agenda.outcomes.extend(self.load_or_answer(wait, plan, world).map(Outcome::Fetch));
-        } else if self.purgatory.fetches().put_back(id, wait) && !self.planted.ignore_changes_during_check.is_on() {
-            agenda.wakeups.fetches.push(id);
-        }
-    }
-
-    /// Answers the fetches that have waited for records until their deadline.
-    #[inline]
-    pub fn expire_fetches(&self, agenda: &mut Agenda, world: &World<'_>) {
-        while self.purgatory.fetches().next_deadline() <= world.now.mono_ms
-            && let Some((id, wait)) = self.purgatory.fetches().remove_due(world.now)
-        {
-            self.sessions.unwatch(id, &wait.source);
-            let plan = self.plan_fetch(&wait, world);
-            agenda.outcomes.extend(self.load_or_answer(wait, plan, world).map(Outcome::Fetch));
-        }
     }
 
     /// Returns a partition whose records should have ended a fetch's wait. It asks all partitions, not only those that the session
@@ -269,7 +245,7 @@ impl FetchPlanner<'_> {
     }
 
     /// Rule 25: a fetch ends with enough bytes, or with something else that its reader has to know.
-    fn has_enough(&self, wait: &FetchWait, plan: &FetchPlan) -> bool {
+    pub(super) fn has_enough(&self, wait: &FetchWait, plan: &FetchPlan) -> bool {
         if plan.is_urgent || wait.min_bytes == 0 {
             return true;
         }

@@ -7,6 +7,7 @@ pub(super) mod cold_reads;
 pub(super) mod fetch_plan;
 pub(super) mod read_queue;
 pub(super) mod reading;
+pub(super) mod rechecks;
 mod session_update;
 pub(super) mod sessions;
 

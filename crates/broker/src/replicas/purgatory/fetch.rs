@@ -2,7 +2,7 @@
 //!
 //! A thread takes a fetch out to check it. If a partition changes meanwhile, that thread learns of it when it puts the fetch back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -14,8 +14,10 @@ use replication::{Isolation, Reader};
 use storage::LoadedRecords;
 
 use crate::authorization::{Requester, Rights};
+use crate::client_queues::ClientQueues;
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
+use crate::limits::ClientKey;
 use crate::replicas::FetchSource;
 use crate::world::World;
 
@@ -60,9 +62,18 @@ struct Entry {
     is_cold: bool,
     /// A partition has changed while the fetch was out.
     is_touched: bool,
+    /// The fetch waits for its client's turn to be checked (`fetch/rechecks.rs`).
+    is_postponed: bool,
 }
 
-/// Invariant: each entry has one timer, in `cold_checks` if it is cold and otherwise in `deadlines`.
+impl Entry {
+    fn take(&mut self) -> Option<FetchWait> {
+        self.is_touched = self.wait.is_none();
+        self.wait.take()
+    }
+}
+
+/// Invariant: each entry is in `cold_checks` if it is cold, in `postponed` if it is postponed, and otherwise in `deadlines`.
 #[derive(Default)]
 struct Registry {
     next: u64,
@@ -72,6 +83,8 @@ struct Registry {
     indexed_end: u64,
     deadlines: BTreeSet<(i64, u64)>,
     cold_checks: BTreeSet<(i64, u64)>,
+    /// It may still list fetches that have ended.
+    postponed: ClientQueues<u64>,
 }
 
 impl Registry {
@@ -95,13 +108,15 @@ fn first_ms(timers: &BTreeSet<(i64, u64)>) -> i64 {
 
 pub(crate) struct FetchWaits {
     registry: Mutex<Registry>,
-    /// The first of the registry's deadlines, which every turn reads.
+    /// The first of the registry's deadlines and `resume_ms`, which every turn reads.
     deadline_ms: AtomicI64,
+    /// The time of the next check of a postponed fetch, or `i64::MAX` if there is none. It changes under the registry's lock.
+    resume_ms: AtomicI64,
 }
 
 impl Default for FetchWaits {
     fn default() -> Self {
-        FetchWaits { registry: Mutex::default(), deadline_ms: AtomicI64::new(i64::MAX) }
+        FetchWaits { registry: Mutex::default(), deadline_ms: i64::MAX.into(), resume_ms: i64::MAX.into() }
     }
 }
 
@@ -114,12 +129,13 @@ impl FetchWaits {
         self.registry.lock().entries.values().filter_map(|entry| entry.wait.as_ref()).for_each(inspect);
     }
 
+    /// Visits the fetches that wait for a change of their partitions.
     pub fn for_each_warm(&self, inspect: impl FnMut(&FetchWait)) {
         let registry = self.registry.lock();
         registry
             .entries
             .values()
-            .filter(|entry| !entry.is_cold)
+            .filter(|entry| !entry.is_cold && !entry.is_postponed)
             .filter_map(|entry| entry.wait.as_ref())
             .for_each(inspect);
     }
@@ -137,7 +153,7 @@ impl FetchWaits {
     fn change<R>(&self, change: impl FnOnce(&mut Registry) -> R) -> R {
         let mut registry = self.registry.lock();
         let result = change(&mut registry);
-        let deadline_ms = first_ms(&registry.deadlines);
+        let deadline_ms = first_ms(&registry.deadlines).min(self.resume_ms.load(Relaxed));
         if deadline_ms != self.next_deadline() {
             self.deadline_ms.store(deadline_ms, Relaxed);
         }
@@ -152,9 +168,9 @@ impl FetchWaits {
             let id = registry.next;
             registry.next += 1;
             registry.timers(is_cold).insert((due_ms, id));
-            registry
-                .entries
-                .insert(id, Entry { wait: None, conn: wait.reply.to.conn(), due_ms, is_cold, is_touched: false });
+            let conn = wait.reply.to.conn();
+            let entry = Entry { wait: None, conn, due_ms, is_cold, is_touched: false, is_postponed: false };
+            registry.entries.insert(id, entry);
             id
         })
     }
@@ -162,10 +178,12 @@ impl FetchWaits {
     /// Takes a fetch out to check it, unless it waits for a disk or another thread has it. The caller must then call
     /// [`FetchWaits::put_back`] or [`FetchWaits::remove`].
     pub fn take(&self, id: u64) -> Option<FetchWait> {
-        let mut registry = self.registry.lock();
-        let entry = registry.entries.get_mut(&id).filter(|entry| !entry.is_cold)?;
-        entry.is_touched = entry.wait.is_none();
-        entry.wait.take()
+        self.registry.lock().entries.get_mut(&id).filter(|entry| !entry.is_cold)?.take()
+    }
+
+    /// Does the same, but leaves a postponed fetch in its queue.
+    pub fn take_woken(&self, id: u64) -> Option<FetchWait> {
+        self.registry.lock().entries.get_mut(&id).filter(|entry| !entry.is_cold && !entry.is_postponed)?.take()
     }
 
     /// Returns whether the fetch has to be checked again.
@@ -182,12 +200,50 @@ impl FetchWaits {
         self.change(|registry| registry.remove(id))?.wait
     }
 
-    /// Ends the wait of a fetch that has reached its deadline.
-    pub fn remove_due(&self, now: Now) -> Option<(u64, FetchWait)> {
+    /// Takes out a fetch that has reached its deadline. The caller must end or postpone it.
+    pub fn take_due(&self, now: Now) -> Option<(u64, FetchWait)> {
+        let Registry { entries, deadlines, .. } = &mut *self.registry.lock();
+        let mut due = deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now.mono_ms);
+        due.find_map(|(_, id)| Some((*id, entries.get_mut(id)?.wait.take()?)))
+    }
+
+    /// Puts back a fetch without a check, which it gets in its client's turn. Those turns begin at `resume_ms`.
+    #[cold]
+    pub fn postpone(&self, (id, client): (u64, ClientKey), wait: FetchWait, resume_ms: i64) {
         self.change(|registry| {
-            let mut due = registry.deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now.mono_ms);
-            let (_, id) = *due.find(|(_, id)| registry.entries[id].wait.is_some())?;
-            Some((id, registry.remove(id)?.wait?))
+            let entry = registry.entries.get_mut(&id).expect("only its holder ends a fetch that is out");
+            (entry.wait, entry.is_postponed) = (Some(wait), true);
+            registry.deadlines.remove(&(entry.due_ms, id));
+            registry.postponed.update(client, |ids| ids.push_back(id));
+            self.resume_ms.store(resume_ms, Relaxed);
+        });
+    }
+
+    /// Returns the time at which the checks of postponed fetches go on, if there are any.
+    #[inline]
+    pub fn resume_ms(&self) -> Option<i64> {
+        Some(self.resume_ms.load(Relaxed)).filter(|at_ms| *at_ms < i64::MAX)
+    }
+
+    pub fn resume_at(&self, at_ms: i64) {
+        self.change(|registry| self.resume_ms.store(registry.postponed.first().map_or(i64::MAX, |_| at_ms), Relaxed));
+    }
+
+    /// Takes out the postponed fetch whose turn it is.
+    pub fn take_postponed(&self) -> Option<(u64, FetchWait)> {
+        self.change(|Registry { entries, deadlines, postponed, .. }| {
+            while let Some(client) = postponed.first() {
+                postponed.end_turn(client);
+                let id = postponed.update(client, VecDeque::pop_front)?;
+                if postponed.first().is_none() {
+                    self.resume_ms.store(i64::MAX, Relaxed);
+                }
+                let Some(entry) = entries.get_mut(&id) else { continue };
+                entry.is_postponed = false;
+                deadlines.insert((entry.due_ms, id));
+                return Some((id, entry.take()?));
+            }
+            None
         })
     }
 
@@ -218,10 +274,13 @@ impl FetchWaits {
     }
 
     pub fn check(&self) {
-        let Registry { entries, by_connection, indexed_end, deadlines, cold_checks, .. } = &*self.registry.lock();
+        let Registry { entries, by_connection, indexed_end, deadlines, cold_checks, postponed, .. } =
+            &*self.registry.lock();
+        let queued = postponed.iter().flat_map(|(_, ids)| ids).filter(|id| entries.contains_key(id)).count();
         assert!(entries.values().all(|entry| entry.wait.is_some()), "no fetch is out during a pause");
-        assert_eq!(deadlines.len() + cold_checks.len(), entries.len(), "each fetch has one timer");
-        assert_eq!(self.next_deadline(), first_ms(deadlines));
+        assert_eq!(deadlines.len() + cold_checks.len() + queued, entries.len(), "each fetch has a timer or a turn");
+        assert_eq!(self.resume_ms().is_some(), postponed.first().is_some());
+        assert_eq!(self.next_deadline(), first_ms(deadlines).min(self.resume_ms.load(Relaxed)));
         let indexed = entries.range(..indexed_end).count();
         assert_eq!(by_connection.len(), indexed, "a closed connection finds its fetches without a scan");
     }
