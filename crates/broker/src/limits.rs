@@ -20,6 +20,8 @@ pub(crate) const EXPANDED_BYTES_MAX: usize = 32 << 20;
 /// A client whose waiting requests take this much adds none, however large the budget is. An append, a timeout or a close takes time for each
 /// partition of a waiting request, and the client can make them all due at once.
 pub(crate) const CLIENT_REQUEST_BYTES_MAX: usize = 128 << 20;
+/// One client's fetch sessions have a fixed limit too, because an append marks its partition in each of them.
+pub(crate) const CLIENT_SESSION_BYTES_MAX: usize = 64 << 20;
 /// The work on the batches of one produce request, in decompressed bytes.
 pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
 /// Fetch responses are bounded by `fetch.max.bytes` instead.
@@ -206,11 +208,10 @@ impl fmt::Display for Limit {
             Limit::Forwards => return write!(f, "too many of the client's requests wait for the controller"),
             Limit::Frames(bytes) => ("incomplete requests", bytes),
             Limit::Requests(bytes) if bytes > CLIENT_REQUEST_BYTES_MAX => {
-                let (own, all) = (mib(CLIENT_REQUEST_BYTES_MAX), mib(bytes));
-                return write!(
-                    f,
-                    "the client has used up its {own} MiB for waiting requests, or its share of all {all} MiB"
-                );
+                return write_capped(f, "waiting requests", CLIENT_REQUEST_BYTES_MAX, bytes);
+            }
+            Limit::Sessions(bytes) if bytes > CLIENT_SESSION_BYTES_MAX => {
+                return write_capped(f, "fetch sessions", CLIENT_SESSION_BYTES_MAX, bytes);
             }
             Limit::Requests(bytes) => ("waiting requests", bytes),
             Limit::Orphans(bytes) => {
@@ -258,6 +259,11 @@ impl ClientKey {
     pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
         ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
     }
+}
+
+/// Describes a share of which one client gets `own` bytes at most.
+fn write_capped(f: &mut fmt::Formatter<'_>, what: &str, own: usize, all: usize) -> fmt::Result {
+    write!(f, "the client has used up its {} MiB for {what}, or its share of all {} MiB", own >> 20, all >> 20)
 }
 
 /// Whether a user of a share may hold `own` of its `total` bytes. It may hold four times what remains free. One user therefore

@@ -188,6 +188,10 @@ impl FetchSession {
         self.ready.values().filter_map(|(key, _)| Some((*key, self.partitions.get(key)?.1))).collect()
     }
 
+    pub fn ready_len(&self) -> usize {
+        self.ready.len()
+    }
+
     /// Marks a partition as having nothing to report until it changes or is requested again. `seen` is the value of
     /// [`FetchSession::changes`] from before the partition was read. Another thread may have changed it since.
     pub fn mark_idle(&mut self, key: PartitionKey, seen: u64) {

@@ -1,9 +1,10 @@
 //! Checks a waiting fetch again when one of its partitions changes or its time is up.
 //!
 //! One append can wake thousands of fetches with thousands of partitions each. A thread therefore checks consumers' fetches at a
-//! limited rate, and postpones the others. Their clients take turns. A follower's fetch is never postponed.
+//! limited rate, and postpones the others. Their clients get equal shares of that rate. A follower's fetch is never postponed.
 
 use protocol::time::Now;
+use replication::FetchSession;
 
 use super::fetch_plan::FetchPlanner;
 use crate::replicas::{Agenda, FetchWait, Outcome, World};
@@ -66,7 +67,10 @@ impl FetchPlanner<'_> {
     fn check_or_postpone(&self, id: u64, wait: FetchWait, agenda: &mut Agenda, world: &World<'_>) {
         let fetches = self.purgatory.fetches();
         match (&wait.requester, fetches.resume_ms().or(agenda.check_rate.busy_until_ms(world.now))) {
-            (Some(requester), Some(resume_ms)) => fetches.postpone((id, requester.client_key()), wait, resume_ms),
+            (Some(requester), Some(resume_ms)) => {
+                let (client, partitions) = (requester.client_key(), wait.source.inspect(FetchSession::ready_len));
+                fetches.postpone(id, wait, client, partitions.unwrap_or(0) + FETCH_PARTITIONS, resume_ms);
+            }
             _ => self.check(id, wait, agenda, world),
         }
     }

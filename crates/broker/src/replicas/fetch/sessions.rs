@@ -18,7 +18,7 @@ use security::Principal;
 use super::session_update::{self, Membership, TopicNames};
 use crate::authorization::Rights;
 use crate::gateway::Context;
-use crate::limits::{Limit, MemoryBudget, may_hold};
+use crate::limits::{CLIENT_SESSION_BYTES_MAX, Limit, MemoryBudget, may_hold};
 use crate::world::World;
 
 pub(crate) struct CachedSession {
@@ -243,7 +243,7 @@ impl Sessions {
     fn make_room(&self, owner: SessionOwner, bytes: usize, world: &World<'_>, orphans: &mut Vec<Orphan>) -> bool {
         let SessionOwner::Consumer(client) = owner else { return true };
         let (limit, mut cache) = (MemoryBudget::of(world.config).sessions(), self.cache.lock());
-        let fits = cache.make_room(client, |own, total| may_hold(own + bytes, total + bytes, limit), world.now);
+        let fits = cache.make_room(client, |own, total| may_keep(own + bytes, total + bytes, limit), world.now);
         let evicted = cache.take_evicted();
         drop(cache);
         evicted.iter().for_each(|evicted| self.retire(evicted, orphans));
@@ -272,7 +272,7 @@ impl Sessions {
         }
         let (bytes, limit) = (session.bytes(), MemoryBudget::of(world.config).sessions());
         let (own, total) = self.cache.lock().bytes_of(client);
-        (!may_hold(own + bytes, total + bytes, limit)).then_some(Limit::Sessions(limit))
+        (!may_keep(own + bytes, total + bytes, limit)).then_some(Limit::Sessions(limit))
     }
 
     /// The id of the fetch that waits in a session.
@@ -338,6 +338,11 @@ impl Sessions {
             wakeups.fetches.extend(state.waiting);
         }
     }
+}
+
+/// Whether a client may have `own` of the sessions' `total` bytes.
+fn may_keep(own: usize, total: usize, limit: usize) -> bool {
+    own <= CLIENT_SESSION_BYTES_MAX && may_hold(own, total, limit)
 }
 
 fn has_too_many_missing(session: &FetchSession, world: &World<'_>) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! A thread takes a fetch out to check it. If a partition changes meanwhile, that thread learns of it when it puts the fetch back.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
@@ -13,8 +13,8 @@ use protocol::time::Now;
 use replication::{Isolation, Reader};
 use storage::LoadedRecords;
 
+use super::fair_queue::FairQueue;
 use crate::authorization::{Requester, Rights};
-use crate::client_queues::ClientQueues;
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::limits::ClientKey;
@@ -62,11 +62,15 @@ struct Entry {
     is_cold: bool,
     /// A partition has changed while the fetch was out.
     is_touched: bool,
-    /// The fetch waits for its client's turn to be checked (`fetch/rechecks.rs`).
-    is_postponed: bool,
+    /// The fetch's position among those that wait for their check (`fetch/rechecks.rs`).
+    postponed_at: Option<u64>,
 }
 
 impl Entry {
+    fn awaits_change(&self) -> bool {
+        !self.is_cold && self.postponed_at.is_none()
+    }
+
     fn take(&mut self) -> Option<FetchWait> {
         self.is_touched = self.wait.is_none();
         self.wait.take()
@@ -83,8 +87,7 @@ struct Registry {
     indexed_end: u64,
     deadlines: BTreeSet<(i64, u64)>,
     cold_checks: BTreeSet<(i64, u64)>,
-    /// It may still list fetches that have ended.
-    postponed: ClientQueues<u64>,
+    postponed: FairQueue,
 }
 
 impl Registry {
@@ -95,6 +98,9 @@ impl Registry {
     fn remove(&mut self, id: u64) -> Option<Entry> {
         let entry = self.entries.remove(&id)?;
         self.timers(entry.is_cold).remove(&(entry.due_ms, id));
+        if let Some(position) = entry.postponed_at {
+            self.postponed.remove(position, id);
+        }
         if id < self.indexed_end {
             self.by_connection.remove(&(entry.conn, id));
         }
@@ -135,7 +141,7 @@ impl FetchWaits {
         registry
             .entries
             .values()
-            .filter(|entry| !entry.is_cold && !entry.is_postponed)
+            .filter(|entry| entry.awaits_change())
             .filter_map(|entry| entry.wait.as_ref())
             .for_each(inspect);
     }
@@ -153,6 +159,9 @@ impl FetchWaits {
     fn change<R>(&self, change: impl FnOnce(&mut Registry) -> R) -> R {
         let mut registry = self.registry.lock();
         let result = change(&mut registry);
+        if self.resume_ms().is_some() && registry.postponed.is_empty() {
+            self.resume_ms.store(i64::MAX, Relaxed);
+        }
         let deadline_ms = first_ms(&registry.deadlines).min(self.resume_ms.load(Relaxed));
         if deadline_ms != self.next_deadline() {
             self.deadline_ms.store(deadline_ms, Relaxed);
@@ -169,7 +178,7 @@ impl FetchWaits {
             registry.next += 1;
             registry.timers(is_cold).insert((due_ms, id));
             let conn = wait.reply.to.conn();
-            let entry = Entry { wait: None, conn, due_ms, is_cold, is_touched: false, is_postponed: false };
+            let entry = Entry { wait: None, conn, due_ms, is_cold, is_touched: false, postponed_at: None };
             registry.entries.insert(id, entry);
             id
         })
@@ -183,7 +192,7 @@ impl FetchWaits {
 
     /// Does the same, but leaves a postponed fetch in its queue.
     pub fn take_woken(&self, id: u64) -> Option<FetchWait> {
-        self.registry.lock().entries.get_mut(&id).filter(|entry| !entry.is_cold && !entry.is_postponed)?.take()
+        self.registry.lock().entries.get_mut(&id).filter(|entry| entry.awaits_change())?.take()
     }
 
     /// Returns whether the fetch has to be checked again.
@@ -209,12 +218,11 @@ impl FetchWaits {
 
     /// Puts back a fetch without a check, which it gets in its client's turn. Those turns begin at `resume_ms`.
     #[cold]
-    pub fn postpone(&self, (id, client): (u64, ClientKey), wait: FetchWait, resume_ms: i64) {
+    pub fn postpone(&self, id: u64, wait: FetchWait, client: ClientKey, cost: usize, resume_ms: i64) {
         self.change(|registry| {
             let entry = registry.entries.get_mut(&id).expect("only its holder ends a fetch that is out");
-            (entry.wait, entry.is_postponed) = (Some(wait), true);
+            (entry.wait, entry.postponed_at) = (Some(wait), Some(registry.postponed.push(id, client, cost)));
             registry.deadlines.remove(&(entry.due_ms, id));
-            registry.postponed.update(client, |ids| ids.push_back(id));
             self.resume_ms.store(resume_ms, Relaxed);
         });
     }
@@ -226,24 +234,17 @@ impl FetchWaits {
     }
 
     pub fn resume_at(&self, at_ms: i64) {
-        self.change(|registry| self.resume_ms.store(registry.postponed.first().map_or(i64::MAX, |_| at_ms), Relaxed));
+        self.change(|_| self.resume_ms.store(at_ms, Relaxed));
     }
 
     /// Takes out the postponed fetch whose turn it is.
     pub fn take_postponed(&self) -> Option<(u64, FetchWait)> {
         self.change(|Registry { entries, deadlines, postponed, .. }| {
-            while let Some(client) = postponed.first() {
-                postponed.end_turn(client);
-                let id = postponed.update(client, VecDeque::pop_front)?;
-                if postponed.first().is_none() {
-                    self.resume_ms.store(i64::MAX, Relaxed);
-                }
-                let Some(entry) = entries.get_mut(&id) else { continue };
-                entry.is_postponed = false;
-                deadlines.insert((entry.due_ms, id));
-                return Some((id, entry.take()?));
-            }
-            None
+            let id = postponed.pop()?;
+            let entry = entries.get_mut(&id)?;
+            entry.postponed_at = None;
+            deadlines.insert((entry.due_ms, id));
+            Some((id, entry.take()?))
         })
     }
 
@@ -276,10 +277,13 @@ impl FetchWaits {
     pub fn check(&self) {
         let Registry { entries, by_connection, indexed_end, deadlines, cold_checks, postponed, .. } =
             &*self.registry.lock();
-        let queued = postponed.iter().flat_map(|(_, ids)| ids).filter(|id| entries.contains_key(id)).count();
         assert!(entries.values().all(|entry| entry.wait.is_some()), "no fetch is out during a pause");
-        assert_eq!(deadlines.len() + cold_checks.len() + queued, entries.len(), "each fetch has a timer or a turn");
-        assert_eq!(self.resume_ms().is_some(), postponed.first().is_some());
+        assert_eq!(
+            deadlines.len() + cold_checks.len() + postponed.len(),
+            entries.len(),
+            "each fetch has a timer or a turn"
+        );
+        assert_eq!(self.resume_ms().is_none(), postponed.is_empty());
         assert_eq!(self.next_deadline(), first_ms(deadlines).min(self.resume_ms.load(Relaxed)));
         let indexed = entries.range(..indexed_end).count();
         assert_eq!(by_connection.len(), indexed, "a closed connection finds its fetches without a scan");
