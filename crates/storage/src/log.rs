@@ -633,12 +633,17 @@ impl Log {
     }
 
     /// Counts the bytes between `offset` and `upto` for a delayed fetch, until there are `enough`. It reads nothing, so it
-    /// may count too many for an old offset, unless a worker has `loaded` the records there.
+    /// may count too many for an old offset, unless a worker has `loaded` the records there. Records in many segments
+    /// always count as enough, so that a count is cheap. A read returns those of one segment anyway.
     pub fn bytes_from(&self, offset: Offset, upto: Offset, loaded: Option<&LoadedRecords>, enough: u64) -> u64 {
+        const SEGMENTS_MAX: usize = 4;
         let holding = || self.segments.range(..=offset).next_back().map_or(Offset::MIN, |(base, _)| *base);
         let (first, mut at) = loaded.map_or_else(|| (holding(), None), |l| (l.segment, Some(l.plan.at as u32)));
         let mut total = 0;
-        for (base, segment) in self.segments.range(first..upto.max(first)) {
+        for (counted, (base, segment)) in self.segments.range(first..upto.max(first)).enumerate() {
+            if counted >= SEGMENTS_MAX && total > 0 {
+                return enough;
+            }
             let from_at = at.take().or((*base >= offset).then_some(0));
             total += u64::from(segment.bytes_between((offset, from_at), upto));
             if total >= enough {

@@ -240,6 +240,19 @@ fn a_damaged_batch_is_not_skipped() {
     assert_eq!(log.read(Offset(1), 1 << 20, true, None).expect("in range").base_offset, Offset(1));
 }
 
+#[test]
+fn records_in_many_segments_end_the_wait_of_a_fetch() {
+    let disk = MemDisk::new();
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
+    for sequence in 0..6 {
+        log.append_as_leader(&mut batch(7, sequence, 1, 10), LeaderEpoch(0), CLIENT, NOW).expect("in order");
+        log.roll(log.end_offset(), NOW).expect("memory");
+    }
+    let counts = [1, 2].map(|from| log.bytes_from(Offset(from), Offset(6), None, 1 << 20));
+    assert_eq!(counts, [1 << 20, 4 * batch(7, 0, 1, 10).len() as u64]);
+}
+
 fn batch(producer: i64, sequence: i32, count: i32, size: usize) -> Vec<u8> {
     let spec = BatchSpec { producer_id: producer, producer_epoch: 0, base_sequence: sequence, ..BatchSpec::default() };
     let mut builder = BatchBuilder::new(spec);
