@@ -51,9 +51,10 @@ pub struct Channels {
     /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
     budget: Budget,
-    /// The memory of all connections' output, and the amount that the other threads know of.
+    /// The memory of all connections' output.
     unsent_bytes: usize,
-    reported_unsent_bytes: usize,
+    /// The other threads count some output for this one, which may have been sent by now.
+    pub must_report_unsent: bool,
     /// Connections that the node or their own unsent output holds back.
     paused: FxHashSet<Token>,
     ready: ReadyQueue,
@@ -83,7 +84,7 @@ impl Channels {
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
             budget: Budget::new(shared.frame_bytes.clone(), frame_share(node.config()) / 2),
             unsent_bytes: 0,
-            reported_unsent_bytes: 0,
+            must_report_unsent: false,
             paused: FxHashSet::default(),
             ready: ReadyQueue::default(),
             dirty: Vec::new(),

@@ -87,6 +87,9 @@ struct ThreadState {
     idle: f64,
     /// The memory of its connections' output.
     unsent_bytes: usize,
+    /// The memory of the large responses in its mailbox, and of those that it has taken since it set `unsent_bytes`.
+    posted_bytes: usize,
+    taken_bytes: usize,
 }
 
 pub struct Shared {
@@ -150,6 +153,8 @@ impl Shared {
             busy: 0.0,
             idle: 1.0,
             unsent_bytes: 0,
+            posted_bytes: 0,
+            taken_bytes: 0,
         };
         self.states.push(state);
         self.states.len() - 1
@@ -173,8 +178,18 @@ impl Shared {
 
     /// Records the memory of a thread's output, and returns that of all threads.
     pub fn set_unsent_bytes(&mut self, thread: usize, bytes: usize) -> usize {
-        self.states[thread].unsent_bytes = bytes;
+        (self.states[thread].unsent_bytes, self.states[thread].taken_bytes) = (bytes, 0);
         self.states.iter().map(|state| state.unsent_bytes).sum()
+    }
+
+    /// Counts a response that is posted to a thread, until that thread has counted it as output.
+    pub fn count_posted(&mut self, thread: usize, bytes: usize) {
+        self.states[thread].posted_bytes += bytes;
+    }
+
+    /// The memory of all threads' output, and of the responses on their way there.
+    pub fn response_bytes(&self) -> usize {
+        self.states.iter().map(|state| state.unsent_bytes + state.posted_bytes + state.taken_bytes).sum()
     }
 
     /// The average idle fraction of all threads.
@@ -206,8 +221,12 @@ impl Shared {
         (0..self.states.len()).for_each(|thread| self.post_to(thread, message()));
     }
 
-    pub fn take_messages(&mut self, thread: usize, inbox: &mut VecDeque<ThreadMessage>) {
-        inbox.append(&mut self.states[thread].mailbox);
+    /// Returns whether the thread has taken counted responses, which [`Shared::set_unsent_bytes`] has to replace.
+    pub fn take_messages(&mut self, thread: usize, inbox: &mut VecDeque<ThreadMessage>) -> bool {
+        let state = &mut self.states[thread];
+        inbox.append(&mut state.mailbox);
+        state.taken_bytes += std::mem::take(&mut state.posted_bytes);
+        state.taken_bytes > 0
     }
 
     pub fn wake(&mut self, thread: usize) {

@@ -62,14 +62,14 @@ impl Channels {
     /// client reads.
     #[inline]
     pub fn evict_slow_readers(&mut self, thread: usize, node: &mut NodeLock) -> Vec<Token> {
-        if self.unsent_bytes == self.reported_unsent_bytes && self.unsent_bytes == 0 {
+        if !self.must_report_unsent && self.unsent_bytes == 0 {
             return Vec::new();
         }
-        self.reported_unsent_bytes = self.unsent_bytes;
+        self.must_report_unsent = self.unsent_bytes > 0;
         let (total, threads) = {
             let (node, mut shared) = node.with_shared();
             let total = shared.set_unsent_bytes(thread, self.unsent_bytes);
-            node.set_unsent_bytes(total);
+            node.set_unsent_bytes(shared.response_bytes());
             (total, shared.threads())
         };
         let limit = MemoryBudget::of(node.config()).responses();

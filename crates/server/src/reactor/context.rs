@@ -20,6 +20,8 @@ use crate::{clock, platform};
 
 /// The node gets this much time in each turn to drop what waits on clients' closed connections. A client can close thousands at once.
 pub const CLOSE_TIME: Duration = Duration::from_millis(4);
+/// A response of this size counts as unsent while it is in another thread's mailbox, so that further fetches get smaller ones.
+const COUNTED_RESPONSE_BYTES: usize = 64 << 10;
 
 pub struct Context {
     /// The number of this loop's thread.
@@ -78,7 +80,7 @@ impl Context {
     /// whichever threads route them.
     pub fn route_effects(&mut self, take: impl FnOnce(&Node, &mut Vec<Effect>)) {
         let (node, mut shared) = self.node.with_shared();
-        shared.take_messages(self.thread, &mut self.inbox);
+        self.channels.must_report_unsent |= shared.take_messages(self.thread, &mut self.inbox);
         take(node, &mut self.effects);
         let now_ms = if self.effects.is_empty() { 0 } else { clock::mono_ms() };
         for effect in self.effects.drain(..) {
@@ -90,7 +92,12 @@ impl Context {
                 Effect::Respond { conn, frame, asked } => {
                     asked.into_iter().for_each(|asked| self.metrics.answered(asked, now_ms));
                     let token = Token(conn.0 as usize);
-                    (shared.owner(token), ThreadMessage::Send(token, frame))
+                    let owner = shared.owner(token);
+                    if owner != self.thread && frame.memory() >= COUNTED_RESPONSE_BYTES {
+                        shared.count_posted(owner, frame.memory());
+                        node.set_unsent_bytes(shared.response_bytes());
+                    }
+                    (owner, ThreadMessage::Send(token, frame))
                 }
                 Effect::Send { link, frame } => {
                     let Some(&token) = shared.links.get(&link) else { continue };

@@ -360,6 +360,18 @@ fn closes_beyond_their_share_of_a_turn_reach_the_node_in_the_next_one() {
 }
 
 #[test]
+fn a_large_response_counts_as_unsent_in_a_mailbox() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(SECOND);
+    let frame = Frame { bytes: framed(&vec![0; 100_000]), ..Frame::default() };
+    fixture.emit(FIRST, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
+    assert!(fixture.on(FIRST).cx.node.shared().response_bytes() >= 100_000);
+    fixture.expect_responses(&mut client, &[0]);
+    fixture.on(SECOND).finish_turn();
+    assert_eq!(fixture.on(FIRST).cx.node.shared().response_bytes(), 0);
+}
+
+#[test]
 fn a_refusal_on_the_second_loop_is_counted() {
     let mut fixture = Fixture::start("");
     let (_client, token) = fixture.connect(SECOND);
