@@ -202,7 +202,8 @@ impl Channel {
     /// The peer has closed the connection, but requests that wait keep this side from reading to its end. The channel then skips
     /// its requests, apart from those of [`Node::outlives_client`].
     ///
-    /// DIFFERS: Kafka keeps such a connection until its requests have ended or `connections.max.idle.ms` has passed.
+    /// DIFFERS: Kafka keeps a connection that its client has closed until the waiting request ends or `connections.max.idle.ms`
+    /// passes. Zwirn skips most of its unread requests after a second, and closes it.
     fn is_abandoned(&self) -> bool {
         self.hung_up_checks == ABANDONED_CHECKS
     }
