@@ -66,6 +66,11 @@ public class Load {
         count(remarks, what);
     }
 
+    /** A producer that has failed reports the broker's error only as the cause. */
+    static String withCause(Throwable e) {
+        return e.getCause() == null ? e.toString() : e + ": " + e.getCause();
+    }
+
     static void count(Map<String, Integer> counts, String what) {
         // Offsets and the like would make each of them another.
         String line = what.replace('\n', ' ');
@@ -386,7 +391,7 @@ public class Load {
                         Thread.sleep(isTiered ? 300 : 100);
                     }
                 } catch (Throwable e) {
-                    finding(id + " begins anew: " + e);
+                    finding(id + " begins anew: " + withCause(e));
                 }
             }
         }
@@ -411,7 +416,7 @@ public class Load {
                 throw e;
             } catch (KafkaException e) {
                 // The protocol lets a coordinator say this; then a client gives up one transaction and goes on.
-                finding(id + " gives a transaction up: " + e);
+                finding(id + " gives a transaction up: " + withCause(e));
                 producer.abortTransaction();
                 outcome = false;
             } finally {

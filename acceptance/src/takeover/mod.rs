@@ -161,8 +161,9 @@ pub fn tiered_stage(root: &Path) -> Result<Outcome, String> {
 
 fn play_stage(ground: &Ground, round: &Round) -> Result<Outcome, String> {
     let told = play(ground, round, 1);
-    if let Some(first) = told.findings.first() {
-        return Err(format!("{first}; {} findings", told.findings.len()));
+    if !told.findings.is_empty() {
+        let first = &told.findings[..told.findings.len().min(3)];
+        return Err(format!("{} findings: {}", told.findings.len(), first.join("; ")));
     }
     Ok(Outcome::Note(format!(
         "{} records, longest silence {:.1} s, {} steps",
