@@ -41,7 +41,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let frozen = tells("orders", "broker 3 was fenced: the controller had received no heartbeat from it for");
     cluster.freeze(3, false)?;
     frozen?;
-    tells("orders", "its process or machine was paused for")?;
+    tells("orders", "its process was paused or busy for")?;
     cluster.wait_for_isr("orders", 3, SOON)?;
 
     let group = "console-consumer --topic orders --group readers --timeout-ms 4000";

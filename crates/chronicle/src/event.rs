@@ -307,7 +307,7 @@ events! {
     /// A voter gave up on the quorum leader, because connections were refused or the leader did not respond in time.
     QuorumLeaderLost = 14 { leader: i32, epoch: i32, is_refused: bool }
     SlowDisk = 15 { what: String, ms: i64 }
-    /// The node's process or machine was paused.
+    /// A turn of the node began late, because its process or machine was paused or the turn before was long.
     StoodStill = 16 { ms: i64 }
     /// A quota throttled a client.
     Throttled = 17 { user: String, client: String, quota: String, ms_max: i64, topics: Vec<String>, repeats: Repeats }

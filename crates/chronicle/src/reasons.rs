@@ -301,7 +301,7 @@ impl<'a> Reasons<'a> {
             let is_own = entry.node == node;
             let (lasted_ms, text, found) = match &entry.event.kind {
                 EventKind::StoodStill { ms } if is_own => {
-                    (*ms, format!("its process or machine was paused for {}", duration(*ms)), &mut own)
+                    (*ms, format!("its process was paused or busy for {}", duration(*ms)), &mut own)
                 }
                 EventKind::SlowDisk { ms, .. } if is_own => {
                     (*ms, format!("its disk took {} for a write", duration(*ms)), &mut own)

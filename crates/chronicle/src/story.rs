@@ -487,7 +487,7 @@ fn describe_node_event(node: i32, what: &EventKind) -> Option<String> {
         }
         EventKind::StoodStill { ms } => {
             format!(
-                "node {node} was paused for {}: its process was frozen or its machine was overloaded.",
+                "node {node} was paused for {}: its process was frozen, its machine was overloaded, or it was busy with one long task.",
                 duration(*ms)
             )
         }

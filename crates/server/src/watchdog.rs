@@ -195,7 +195,7 @@ impl Watchdog {
         match (&stalled, was_stalled) {
             (Some((slot, _)), false) => tracing::error!(
                 thread = slot.name,
-                "an event loop has not run for {STALL:?}, so the node closes its clients' connections and they look for other brokers; check the disks"
+                "an event loop has not run for {STALL:?}, so the node closes its clients' connections and they look for other brokers; its thread waits for a disk or has too much work"
             ),
             (None, true) => tracing::warn!("all event loops run again, and the node accepts clients"),
             _ => {}

@@ -138,7 +138,7 @@ const CASES: &[Case] = &[
             world.pause(roles.follower, false);
         },
         about: topic,
-        expected: &["node {follower} was paused for", "its process or machine was paused for"],
+        expected: &["node {follower} was paused for", "its process was paused or busy for"],
     },
     Case {
         name: "the active controller is frozen",
