@@ -224,7 +224,8 @@ impl FetchPlanner<'_> {
             let bytes_max = part.entry.bytes_max.min(u32::try_from(left).unwrap_or(u32::MAX));
             let request = read_request(&part.entry, wait.isolation, bytes_max, true);
             reads.push((part.key, ReadQuery::Fetch(request)));
-            left -= self.readable_bytes(part, wait, left).min(u64::from(bytes_max));
+            // A read returns the records of one segment, which is where this count ends.
+            left -= self.readable_bytes(part, wait, 1).min(u64::from(bytes_max));
             if left == 0 {
                 break;
             }
