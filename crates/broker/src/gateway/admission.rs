@@ -43,6 +43,8 @@ const RESPONSE_BYTE_NANOS: u64 = 3;
 pub(crate) const UNCOUNTED_BYTES: usize = 32 << 10;
 /// A request that waits for memory is offered again after this time.
 const RETRY_MS: i64 = 20;
+/// Requests that have waited long are offered less often, so that they come at about this rate together.
+const RETRIES_PER_MS: i64 = 10;
 /// A prompt API's request with more elements takes turns with the other long requests.
 const PROMPT_ELEMENTS_MAX: usize = 2_000;
 /// Shorter requests cannot delay others by more than their turn in the driver's queue.
@@ -202,7 +204,9 @@ impl Gateway {
         }
         let lacks_memory = self.lacks_memory(connection, (head, frame), &cost, world);
         if lacks_memory {
-            until_ms = until_ms.max(now_ms + RETRY_MS);
+            let waited_ms = earlier.map_or(0, |(_, since_ms)| now_ms - since_ms);
+            let crowd_ms = self.admission.delayed.len() as i64 / RETRIES_PER_MS;
+            until_ms = until_ms.max(now_ms + crowd_ms.min(waited_ms).max(RETRY_MS));
         }
         let is_follower = || self.has_cluster_action(conn, world) && is_follower_fetch(head, frame);
         if until_ms > now_ms && earlier.is_none() && cost.exceeds.is_none() && is_follower() {
