@@ -1,5 +1,6 @@
 //! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
+mod backlog;
 mod memory;
 mod ready;
 
@@ -15,6 +16,8 @@ use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use self::backlog::WriteBacklog;
+use self::memory::UnsentBytes;
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation, TurnClock};
@@ -39,6 +42,8 @@ const TURN_FRAMES_MAX: usize = 1000;
 const TURN_TIME: Duration = Duration::from_millis(4);
 /// The work that a system call counts as, in addition to the bytes that it moves.
 const CALL_WORK: u64 = 8 * 1024;
+/// A pass of writes ends after this much work, apart from the writes to nodes.
+const PASS_WORK_MAX: u64 = TURN_FRAMES_MAX as u64 * CALL_WORK;
 /// A quiet turn sends this much of the records that workers have loaded, which takes about as long as a produce request.
 const SLICE_BYTES: u64 = 64 * 1024;
 
@@ -51,15 +56,13 @@ pub struct Channels {
     /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
     budget: Budget,
-    /// The memory of all connections' output.
-    unsent_bytes: usize,
-    /// The other threads count some output for this one, which may have been sent by now.
-    pub must_report_unsent: bool,
+    pub unsent: UnsentBytes,
     /// Connections that the node or their own unsent output holds back.
     paused: FxHashSet<Token>,
     ready: ReadyQueue,
     /// Connections that have bytes to write.
     dirty: Vec<Token>,
+    backlog: WriteBacklog,
     /// Connections that have loaded records to write. Their readers are behind anyway, so the other connections go first.
     catching_up: VecDeque<Token>,
     /// The work of all connections since the last slice.
@@ -83,11 +86,11 @@ impl Channels {
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
             budget: Budget::new(shared.frame_bytes.clone(), frame_share(node.config()) / 2),
-            unsent_bytes: 0,
-            must_report_unsent: false,
+            unsent: UnsentBytes::new(node.unsent_bytes()),
             paused: FxHashSet::default(),
             ready: ReadyQueue::default(),
             dirty: Vec::new(),
+            backlog: WriteBacklog::default(),
             catching_up: VecDeque::new(),
             work: 0,
             handshaking: Vec::new(),
@@ -119,7 +122,8 @@ impl Channels {
 
     /// Whether any connection has work that can be done right away.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() || !self.dirty.is_empty() || !self.handshaking.is_empty() || !self.catching_up.is_empty()
+        let has_output = !self.dirty.is_empty() || !self.backlog.is_empty() || !self.catching_up.is_empty();
+        has_output || !self.ready.is_empty() || !self.handshaking.is_empty()
     }
 
     /// Records a socket's readiness. It ignores a link whose TCP connection is not established yet.
@@ -158,7 +162,7 @@ impl Channels {
     pub fn remove(&mut self, token: Token) -> Option<Channel> {
         let mut channel = self.all.remove(&token)?;
         channel.reader.discard(&mut self.budget);
-        self.unsent_bytes -= channel.output.memory();
+        self.unsent.own -= channel.output.memory();
         self.paused.remove(&token);
         Some(channel)
     }
@@ -169,7 +173,7 @@ impl Channels {
         if channel.output.is_empty() {
             self.dirty.push(token);
         }
-        self.unsent_bytes += frame.memory();
+        self.unsent.own += frame.memory();
         channel.output.push(frame);
     }
 
@@ -244,7 +248,7 @@ impl Channels {
         load: &mut LoadMeter,
         metrics: &mut Metrics,
     ) -> (Vec<Token>, io::Result<()>, Pass) {
-        let broken = self.write(metrics);
+        let broken = self.write(PASS_WORK_MAX, metrics);
         let timeout = if self.has_work() { Duration::ZERO } else { timeout };
         let polled = load.sleep(|| poll.poll(events, Some(timeout)));
         events.iter().for_each(|event| self.on_event(event));
@@ -314,17 +318,40 @@ impl Channels {
         None
     }
 
-    /// Writes as much pending output as the sockets accept, without the node lock. Returns the broken connections.
-    pub fn write(&mut self, metrics: &mut Metrics) -> Vec<Token> {
+    /// Writes as much of a stopping node's output as the sockets accept.
+    pub fn write_all(&mut self, metrics: &mut Metrics) {
+        self.write(u64::MAX, metrics);
+    }
+
+    /// Writes pending output without the node lock, and returns the broken connections. Clients' output that exceeds `work_max`
+    /// waits for later passes.
+    fn write(&mut self, work_max: u64, metrics: &mut Metrics) -> Vec<Token> {
         // A connection that uses up its share is listed again.
         let (count, mut wire) = (self.dirty.len(), std::mem::take(&mut self.wire));
-        let mut staging = Staging::new(&mut wire);
-        let mut broken: Vec<Token> = (0..count)
-            .filter_map(|at| {
-                Some(self.dirty[at]).filter(|token| !self.write_channel(*token, None, &mut staging, metrics))
-            })
-            .collect();
+        let (mut staging, mut broken) = (Staging::new(&mut wire), Vec::new());
+        let (has_backlog, work_before) = (!self.backlog.is_empty(), self.work);
+        for at in 0..count {
+            let token = self.dirty[at];
+            if (has_backlog || self.work - work_before >= work_max)
+                && let Some(channel) = self.all.get(&token)
+                && let Some(client) = channel.lane_client()
+            {
+                self.backlog.push(token, client, channel.output.bytes());
+            } else if !self.write_channel(token, None, &mut staging, metrics) {
+                broken.push(token);
+            }
+        }
         self.dirty.drain(..count);
+        // The writes to nodes never use up the share of the backlog.
+        let work_before = self.work;
+        while has_backlog
+            && self.work - work_before < work_max
+            && let Some(token) = self.backlog.pop()
+        {
+            if !self.write_channel(token, None, &mut staging, metrics) {
+                broken.push(token);
+            }
+        }
         // A busy turn sends as much as it has moved for others, so that readers that catch up get half of the thread.
         let mut left = std::mem::take(&mut self.work).clamp(SLICE_BYTES, output::TURN_BYTES_MAX as u64);
         while left > 0
@@ -336,6 +363,7 @@ impl Channels {
             left = left.saturating_sub(std::mem::take(&mut self.work));
         }
         self.wire = wire;
+        self.unsent.publish();
         broken
     }
 
@@ -370,7 +398,7 @@ impl Channels {
         }
         let memory = channel.output.memory();
         let written = channel.write(staging, slice.unwrap_or(output::TURN_BYTES_MAX));
-        self.unsent_bytes -= memory - channel.output.memory();
+        self.unsent.own -= memory - channel.output.memory();
         match written {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;
@@ -463,14 +491,14 @@ impl Channels {
             && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
             && channel.reservation != Reservation::Waiting;
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
-        self.unsent_bytes -= channel.output.memory();
+        self.unsent.own -= channel.output.memory();
         self.paused.remove(&token);
         Some(channel)
     }
 
     /// Takes a channel from another thread. It goes on both lists, which is harmless if it has nothing to do.
     pub fn adopt(&mut self, token: Token, mut channel: Channel) {
-        self.unsent_bytes += channel.output.memory();
+        self.unsent.own += channel.output.memory();
         (channel.is_queued, channel.write_blocked) = (false, false);
         self.all.insert(token, channel);
         self.is_readable(token);

@@ -188,7 +188,7 @@ impl Reactor {
 
     /// Runs the node's turn and carries out its effects. Their output is written after the node is unlocked.
     fn finish_turn(&mut self) {
-        let evicted = self.cx.channels.evict_slow_readers(self.cx.thread, &mut self.cx.node);
+        let evicted = self.cx.channels.evict_slow_readers(&mut self.cx.node);
         self.cx.close_all(evicted);
         self.cx.needs_turn = false;
         self.cx.node.finish_turn();
@@ -211,7 +211,10 @@ impl Reactor {
     fn on_message(&mut self, message: ThreadMessage) {
         let cx = &mut self.cx;
         match message {
-            ThreadMessage::Send(token, frame) => cx.channels.send(token, frame),
+            ThreadMessage::Send { token, frame, counted_bytes } => {
+                cx.channels.unsent.on_received(counted_bytes);
+                cx.channels.send(token, frame);
+            }
             ThreadMessage::Close(token, reason) => cx.close(token, reason),
             ThreadMessage::Drop(token) => cx.on_closed(token, None),
             ThreadMessage::Adopt(token, channel) => cx.adopt(token, *channel),
@@ -220,7 +223,7 @@ impl Reactor {
             ThreadMessage::Effect(effect) => self.carry_out(effect),
             ThreadMessage::CloseListener(listener) => cx.close_all(cx.channels.by(listener)),
             ThreadMessage::Finish => {
-                cx.channels.write(&mut cx.metrics);
+                cx.channels.write_all(&mut cx.metrics);
                 cx.node.shared().unfinished -= 1;
             }
         }
@@ -233,7 +236,7 @@ impl Reactor {
             (Effect::Fatal { message }, _) => {
                 // The node has announced its failure to its peers. It stays paused, so that no thread uses it again.
                 cx.node.pause();
-                cx.channels.write(&mut cx.metrics);
+                cx.channels.write_all(&mut cx.metrics);
                 logging::end(&message)
             }
             (Effect::Connect { link, listener, host, port }, Some(services)) => {
@@ -290,7 +293,7 @@ impl Reactor {
         let others = FIRST + 1..node.shared().threads();
         node.shared().unfinished = others.len();
         others.for_each(|thread| node.shared().post_to(thread, ThreadMessage::Finish));
-        channels.write(metrics);
+        channels.write_all(metrics);
         for _ in 0..DRAIN_MS {
             if node.shared().unfinished == 0 {
                 break;

@@ -35,7 +35,12 @@ const CROWDED: f64 = 0.1;
 
 /// A message from one network thread to another.
 pub enum ThreadMessage {
-    Send(Token, Frame),
+    /// The sender has counted `counted_bytes` of the frame as unsent.
+    Send {
+        token: Token,
+        frame: Frame,
+        counted_bytes: usize,
+    },
     Close(Token, String),
     /// The node no longer wants this link.
     Drop(Token),
@@ -58,7 +63,7 @@ impl ThreadMessage {
     fn token(&self) -> Option<Token> {
         use ThreadMessage::*;
         match self {
-            Send(token, _) | Close(token, _) | Drop(token) | Adopt(token, _) | Reserved(token) | Resume(token) => {
+            Send { token, .. } | Close(token, _) | Drop(token) | Adopt(token, _) | Reserved(token) | Resume(token) => {
                 Some(*token)
             }
             Effect(_) | CloseListener(_) | Finish => None,
@@ -85,11 +90,6 @@ struct ThreadState {
     /// The fraction of time that this work took.
     busy: f64,
     idle: f64,
-    /// The memory of its connections' output.
-    unsent_bytes: usize,
-    /// The memory of the large responses in its mailbox, and of those that it has taken since it set `unsent_bytes`.
-    posted_bytes: usize,
-    taken_bytes: usize,
 }
 
 pub struct Shared {
@@ -152,9 +152,6 @@ impl Shared {
             work: 0,
             busy: 0.0,
             idle: 1.0,
-            unsent_bytes: 0,
-            posted_bytes: 0,
-            taken_bytes: 0,
         };
         self.states.push(state);
         self.states.len() - 1
@@ -174,22 +171,6 @@ impl Shared {
         for granted in self.reservations.release(token) {
             self.post(granted, ThreadMessage::Reserved(granted));
         }
-    }
-
-    /// Records the memory of a thread's output, and returns that of all threads.
-    pub fn set_unsent_bytes(&mut self, thread: usize, bytes: usize) -> usize {
-        (self.states[thread].unsent_bytes, self.states[thread].taken_bytes) = (bytes, 0);
-        self.states.iter().map(|state| state.unsent_bytes).sum()
-    }
-
-    /// Counts a response that is posted to a thread, until that thread has counted it as output.
-    pub fn count_posted(&mut self, thread: usize, bytes: usize) {
-        self.states[thread].posted_bytes += bytes;
-    }
-
-    /// The memory of all threads' output, and of the responses on their way there.
-    pub fn response_bytes(&self) -> usize {
-        self.states.iter().map(|state| state.unsent_bytes + state.posted_bytes + state.taken_bytes).sum()
     }
 
     /// The average idle fraction of all threads.
@@ -221,12 +202,8 @@ impl Shared {
         (0..self.states.len()).for_each(|thread| self.post_to(thread, message()));
     }
 
-    /// Returns whether the thread has taken counted responses, which [`Shared::set_unsent_bytes`] has to replace.
-    pub fn take_messages(&mut self, thread: usize, inbox: &mut VecDeque<ThreadMessage>) -> bool {
-        let state = &mut self.states[thread];
-        inbox.append(&mut state.mailbox);
-        state.taken_bytes += std::mem::take(&mut state.posted_bytes);
-        state.taken_bytes > 0
+    pub fn take_messages(&mut self, thread: usize, inbox: &mut VecDeque<ThreadMessage>) {
+        inbox.append(&mut self.states[thread].mailbox);
     }
 
     pub fn wake(&mut self, thread: usize) {

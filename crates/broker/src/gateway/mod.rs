@@ -81,7 +81,7 @@ pub(crate) struct Gateway {
     token_logins: TokenLogins,
     stuck: StuckProducers,
     /// The memory of the responses that the driver has not sent yet.
-    pub unsent_bytes: AtomicUsize,
+    pub unsent_bytes: Arc<AtomicUsize>,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -100,7 +100,7 @@ impl Gateway {
             nonces: Nonces::new([0; 32]),
             token_logins: TokenLogins::default(),
             stuck: StuckProducers::default(),
-            unsent_bytes: AtomicUsize::new(0),
+            unsent_bytes: Arc::default(),
             local_answers: VecDeque::new(),
         }
     }

@@ -72,7 +72,7 @@ mod work;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicUsize;
 
 use locks::{Mutex, Padded, Queue};
 use metadata::config::NodeConfig;
@@ -278,9 +278,9 @@ impl Node {
         self.gateway.report_limit(Some(conn), "closed a connection", limit, now);
     }
 
-    /// Reports the memory of the responses that wait for their sockets. Consumers get smaller responses while it is short.
-    pub fn set_unsent_bytes(&self, bytes: usize) {
-        self.gateway.unsent_bytes.store(bytes, Relaxed);
+    /// The driver counts the memory of unsent responses here. Consumers get smaller responses while it is short.
+    pub fn unsent_bytes(&self) -> Arc<AtomicUsize> {
+        self.gateway.unsent_bytes.clone()
     }
 
     /// Reports the thread time of the connection's last request, which began at `now`.

@@ -2,6 +2,9 @@
 //! stall while others wait for their memory, and those whose responses pile up.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use broker::{Limit, MemoryBudget};
 use mio::Token;
@@ -17,6 +20,42 @@ use crate::shared::frame_share;
 const STALLED_CHECKS: u8 = 4;
 /// A client has stopped reading if its socket has taken nothing for this long.
 const STALLED_MS: i64 = 1_000;
+
+/// One thread's part of the memory of all unsent responses.
+pub struct UnsentBytes {
+    /// The node shrinks consumers' responses as this grows.
+    total: Arc<AtomicUsize>,
+    /// The memory of the output of this thread's connections.
+    pub(super) own: usize,
+    /// The total includes this much for this thread.
+    published: usize,
+}
+
+impl UnsentBytes {
+    pub(super) fn new(total: Arc<AtomicUsize>) -> UnsentBytes {
+        UnsentBytes { total, own: 0, published: 0 }
+    }
+
+    /// Counts a response that goes to another thread's mailbox, and returns its `bytes`.
+    pub fn on_posted(&self, bytes: usize) -> usize {
+        self.total.fetch_add(bytes, Relaxed);
+        bytes
+    }
+
+    /// Takes over the count of a response from this thread's mailbox.
+    pub fn on_received(&mut self, bytes: usize) {
+        self.published += bytes;
+    }
+
+    /// Updates the total. Output that leaves in its own turn never changes it.
+    #[inline]
+    pub(super) fn publish(&mut self) {
+        if self.own != self.published {
+            self.total.fetch_add(self.own.wrapping_sub(self.published), Relaxed);
+            self.published = self.own;
+        }
+    }
+}
 
 impl Channels {
     /// The connection is not read until its thread gets [`crate::shared::ThreadMessage::Reserved`].
@@ -61,19 +100,13 @@ impl Channels {
     /// Returns the connections that have to give up their unsent responses. A thread's largest response is always sent while its
     /// client reads.
     #[inline]
-    pub fn evict_slow_readers(&mut self, thread: usize, node: &mut NodeLock) -> Vec<Token> {
-        if !self.must_report_unsent && self.unsent_bytes == 0 {
+    pub fn evict_slow_readers(&mut self, node: &mut NodeLock) -> Vec<Token> {
+        if self.unsent.own == 0 {
             return Vec::new();
         }
-        self.must_report_unsent = self.unsent_bytes > 0;
-        let (total, threads) = {
-            let (node, mut shared) = node.with_shared();
-            let total = shared.set_unsent_bytes(thread, self.unsent_bytes);
-            node.set_unsent_bytes(shared.response_bytes());
-            (total, shared.threads())
-        };
-        let limit = MemoryBudget::of(node.config()).responses();
-        if total <= limit || self.unsent_bytes <= limit / threads {
+        self.unsent.publish();
+        let (total, limit) = (self.unsent.total.load(Relaxed), MemoryBudget::of(node.config()).responses());
+        if total <= limit || self.unsent.own <= limit / node.shared().threads() {
             return Vec::new();
         }
         let blocked = self.all.iter().filter(|(_, channel)| channel.write_blocked && channel.output.memory() > 0);

@@ -80,7 +80,7 @@ impl Context {
     /// whichever threads route them.
     pub fn route_effects(&mut self, take: impl FnOnce(&Node, &mut Vec<Effect>)) {
         let (node, mut shared) = self.node.with_shared();
-        self.channels.must_report_unsent |= shared.take_messages(self.thread, &mut self.inbox);
+        shared.take_messages(self.thread, &mut self.inbox);
         take(node, &mut self.effects);
         let now_ms = if self.effects.is_empty() { 0 } else { clock::mono_ms() };
         for effect in self.effects.drain(..) {
@@ -93,15 +93,13 @@ impl Context {
                     asked.into_iter().for_each(|asked| self.metrics.answered(asked, now_ms));
                     let token = Token(conn.0 as usize);
                     let owner = shared.owner(token);
-                    if owner != self.thread && frame.memory() >= COUNTED_RESPONSE_BYTES {
-                        shared.count_posted(owner, frame.memory());
-                        node.set_unsent_bytes(shared.response_bytes());
-                    }
-                    (owner, ThreadMessage::Send(token, frame))
+                    let is_counted = owner != self.thread && frame.memory() >= COUNTED_RESPONSE_BYTES;
+                    let counted_bytes = if is_counted { self.channels.unsent.on_posted(frame.memory()) } else { 0 };
+                    (owner, ThreadMessage::Send { token, frame, counted_bytes })
                 }
                 Effect::Send { link, frame } => {
                     let Some(&token) = shared.links.get(&link) else { continue };
-                    (shared.owner(token), ThreadMessage::Send(token, frame))
+                    (shared.owner(token), ThreadMessage::Send { token, frame, counted_bytes: 0 })
                 }
                 Effect::Close { conn, reason } => {
                     self.metrics.refused += u64::from(reason == broker::OVER_LIMIT);
@@ -115,7 +113,7 @@ impl Context {
             };
             match message {
                 message if thread != self.thread => shared.post_to(thread, message),
-                ThreadMessage::Send(token, frame) if self.inbox.is_empty() => self.channels.send(token, frame),
+                ThreadMessage::Send { token, frame, .. } if self.inbox.is_empty() => self.channels.send(token, frame),
                 message => self.inbox.push_back(message),
             }
         }

@@ -1,8 +1,9 @@
 //! Two event loops serve a real node over loopback sockets. The test's thread steps both, so it decides their interleaving.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use broker::{ConnId, Frame, LinkId, Output};
@@ -307,6 +308,9 @@ fn the_leave_of_a_closed_connection_waits_for_its_turn() {
     let (mut client, token) = fixture.connect(SECOND);
     let leave = request(ApiKey::LeaveGroup as i16, 2, 3, b"\0\x01g\0\x01m");
     fixture.submit(SECOND, &mut client, &[&create_topic(1)[..], &api_versions(2), &leave].concat());
+    // A socket that is wholly closed answers the first response with a reset, which drops the requests that still wait.
+    let half_open = client.stream.try_clone().unwrap();
+    half_open.shutdown(Shutdown::Write).unwrap();
     fixture.abandon(SECOND, (client, token));
     fixture.run_until(&[SECOND], |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().reader.own() == leave);
     fixture.run_until(BOTH, |fixture| fixture.on(SECOND).cx.channels.get(token).is_none());
@@ -365,10 +369,27 @@ fn a_large_response_counts_as_unsent_in_a_mailbox() {
     let (mut client, token) = fixture.connect(SECOND);
     let frame = Frame { bytes: framed(&vec![0; 100_000]), ..Frame::default() };
     fixture.emit(FIRST, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
-    assert!(fixture.on(FIRST).cx.node.shared().response_bytes() >= 100_000);
+    let unsent = fixture.on(FIRST).cx.node.unsent_bytes();
+    assert!(unsent.load(Relaxed) >= 100_000);
+    // The response follows its connection to the other loop.
+    fixture.hand_over(token, SECOND);
     fixture.expect_responses(&mut client, &[0]);
-    fixture.on(SECOND).finish_turn();
-    assert_eq!(fixture.on(FIRST).cx.node.shared().response_bytes(), 0);
+    assert_eq!(unsent.load(Relaxed), 0);
+}
+
+#[test]
+fn a_crowd_of_responses_leaves_in_several_turns() {
+    let mut fixture = Fixture::start("");
+    let mut clients = Vec::from_iter((0..200).map(|_| fixture.connect(SECOND)));
+    for (_, token) in &clients {
+        let frame = Frame { bytes: framed(&vec![0; 60_000]), ..Frame::default() };
+        fixture.emit(SECOND, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
+    }
+    let second = fixture.on(SECOND);
+    second.handle_events(POLL);
+    let written = second.cx.channels.iter().filter(|(_, channel)| channel.work > 0).count();
+    assert!((100..200).contains(&written), "one turn has written to {written} connections");
+    clients.iter_mut().for_each(|(client, _)| fixture.expect_responses(client, &[0]));
 }
 
 #[test]
