@@ -129,6 +129,12 @@ public class Load {
             case "change" -> Operator.change(words[1]);
             case "loose" -> loose(Integer.parseInt(words[1]));
             case "elect" -> Operator.elect();
+            case "coordinate-at-third" -> Operator.coordinateAtThird();
+            case "more-payers" -> {
+                for (int i = 2; i < 12; i++) {
+                    feed(new Payer("payer-" + i, i % 2));
+                }
+            }
             case "controller" -> say(String.valueOf(admin.describeMetadataQuorum().quorumInfo().get().leaderId()));
             case "leaders" -> Operator.leaders();
             case "moves" -> Operator.moves();

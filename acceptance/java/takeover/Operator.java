@@ -218,6 +218,17 @@ class Operator {
         });
     }
 
+    /** Makes the last of three brokers the coordinator of all transactions. */
+    static void coordinateAtThird() throws Exception {
+        Map<TopicPartition, Optional<NewPartitionReassignment>> orders = new HashMap<>();
+        for (int i = 0; i < Load.PARTITIONS; i++) {
+            orders.put(new TopicPartition("__transaction_state", i),
+                Optional.of(new NewPartitionReassignment(List.of(3, 1, 2))));
+        }
+        admin.alterPartitionReassignments(orders).all().get();
+        admin.electLeaders(ElectionType.PREFERRED, orders.keySet()).partitions().get();
+    }
+
     static void leaders() throws Exception {
         Load.say(admin.describeTopics(List.of("plain")).allTopicNames().get().get("plain").partitions().stream()
             .map(p -> p.leader() == null ? "none" : p.leader().idString()).collect(Collectors.joining(" ")));

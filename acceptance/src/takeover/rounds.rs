@@ -23,6 +23,8 @@ enum Course {
     Roll,
     /// All nodes change to Zwirn and back, and each implementation rebuilds a replica from remote storage.
     Tiered,
+    /// The last JVM stops several times while it coordinates all transactions.
+    LastCoordinator,
     /// Random steps run for this long.
     Wander(Duration),
 }
@@ -54,6 +56,7 @@ impl Round {
             round("roll-apart", APART, Course::Roll),
             round("roll-apart-dynamic", APART_DYNAMIC, Course::Roll),
             Round::tiered(),
+            round("last-coordinator", TOGETHER, Course::LastCoordinator),
             round("mixed", TOGETHER, Course::Wander(long)),
             round("mixed-dynamic", TOGETHER_DYNAMIC, Course::Wander(long)),
             round("mixed-apart", APART, Course::Wander(long)),
@@ -100,6 +103,7 @@ impl Round {
             Course::Short => short(field)?,
             Course::Roll => roll(field)?,
             Course::Tiered => super::tiered::roll(field)?,
+            Course::LastCoordinator => stop_last_coordinator(field)?,
             Course::Wander(long) => wander(field, long)?,
         }
         if let Some(acls) = acls {
@@ -127,6 +131,19 @@ fn short(field: &mut Field<'_>) -> Result<(), String> {
     turn(field, 1, Side::Zwirn, End::Stop)?;
     field.step("node 1 is killed and comes back", |field| again(field, 1))?;
     turn(field, 1, Side::Kafka, End::Stop)
+}
+
+/// Zwirn's nodes take over faster than the JVM resigns, which must fail no producer.
+fn stop_last_coordinator(field: &mut Field<'_>) -> Result<(), String> {
+    field.ask("more-payers")?;
+    [1, 2].into_iter().try_for_each(|id| turn(field, id, Side::Zwirn, End::Stop))?;
+    for _ in 0..6 {
+        field.ask("coordinate-at-third")?;
+        // The producers need time to find their new coordinator.
+        std::thread::sleep(Duration::from_secs(3));
+        turn(field, 3, Side::Kafka, End::Stop)?;
+    }
+    Ok(())
 }
 
 /// Changes each node in turn. The active controller goes last on the way to Zwirn and first on the way back, so that

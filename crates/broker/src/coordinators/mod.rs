@@ -17,6 +17,7 @@ mod memory;
 mod monitoring;
 mod offset_changes;
 mod outcome;
+mod predecessors;
 mod producer_ids;
 mod remote_offsets;
 mod rewrites;
@@ -29,6 +30,7 @@ mod upkeep;
 mod verification;
 
 use coordinator::OFFSETS_TOPIC;
+use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::config::NodeConfig;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
@@ -125,7 +127,10 @@ impl Coordinators {
     }
 
     /// Called when the role of any partition may have changed.
-    pub fn on_role_changed(&mut self, topic: &str, partition: i32) {
+    pub fn on_role_changed(&mut self, topic: &str, partition: i32, world: &World<'_>) {
+        if topic == TRANSACTIONS_TOPIC {
+            self.transactions.predecessors.on_role_changed(partition, world);
+        }
         self.groups.runtime.on_role_changed(topic, partition);
         self.transactions.runtime.on_role_changed(topic, partition);
         self.share.on_role_changed(topic, partition);

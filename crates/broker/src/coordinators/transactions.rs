@@ -16,6 +16,7 @@ use super::Coordinators;
 use super::hanging_transactions::HangingQuery;
 use super::markers::SentMarkers;
 use super::memory::StateKind;
+use super::predecessors::Predecessors;
 use super::rewrites::RewritePace;
 use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, StartQuery, UnloadQuery};
@@ -55,6 +56,8 @@ struct PendingAdd {
 pub(crate) enum CoordinatorOp {
     /// A partition leader verifies a transaction with its coordinator.
     Verify(ConnId),
+    /// A new transaction coordinator asks whether its predecessor has resigned.
+    Predecessor { partition: i32 },
     /// The transaction coordinator sends markers to a partition leader.
     Markers(Vec<SentMarkers>),
     /// A partition leader asks all coordinators about a transaction that may be hanging.
@@ -75,6 +78,7 @@ pub(crate) enum CoordinatorOp {
 pub(crate) struct Transactions {
     config: TransactionConfig,
     pub runtime: Runtime<TransactionShard, Waiting>,
+    pub(super) predecessors: Predecessors,
     pace: RewritePace,
     version: i16,
     add_next: u64,
@@ -95,6 +99,7 @@ impl Transactions {
         Self {
             config,
             runtime: Runtime::new(runtime),
+            predecessors: Predecessors::default(),
             pace: RewritePace::default(),
             version: 0,
             add_next: 0,
@@ -137,9 +142,13 @@ impl Coordinators {
         Ok((shard, token))
     }
 
-    /// Refuses an addition to a transaction whose client has used up its memory or its rate of rewrites.
+    /// Refuses an addition to a transaction whose client has used up its memory or its rate of rewrites, or whose previous
+    /// coordinator may still serve it.
     pub fn admit_addition(&mut self, id: &str, world: &World<'_>) -> Result<(), ErrorCode> {
         let partition = self.transaction_partition(id, world)?;
+        if self.transactions.predecessors.delay_addition(id, partition, world.now.mono_ms, &mut self.outcomes) {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
         if !self.memory.may_extend_transaction(partition, id, MemoryBudget::of(world.config).coordinators()) {
             return Err(ErrorCode::PolicyViolation);
         }
@@ -337,6 +346,9 @@ impl Coordinators {
     ) {
         match op {
             CoordinatorOp::Verify(conn) => self.on_verification_answer(conn, version, body, world),
+            CoordinatorOp::Predecessor { partition } => {
+                self.transactions.predecessors.on_response(partition, Some((version, body)))
+            }
             CoordinatorOp::Markers(sent) => self.on_markers_answer(sent, version, body, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_answer(question, version, body, replicas, world),
             CoordinatorOp::EndOffsets => self.on_remote_offsets(version, body, world),
@@ -350,6 +362,7 @@ impl Coordinators {
     pub fn on_failure(&mut self, op: CoordinatorOp, failure: Failure, world: &World<'_>) {
         match op {
             CoordinatorOp::Verify(conn) => self.on_verification_failure(conn, failure, world),
+            CoordinatorOp::Predecessor { partition } => self.transactions.predecessors.on_response(partition, None),
             CoordinatorOp::Markers(sent) => self.on_markers_failure(sent, failure, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_failure(&question),
             // The next poll asks again.

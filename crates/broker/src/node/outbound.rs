@@ -154,7 +154,7 @@ impl Node {
     pub(super) fn send_to_broker(&mut self, broker: NodeId, op: CoordinatorOp, request: Outgoing, now: Now) {
         let purpose = match op {
             CoordinatorOp::ShareState(_) => Purpose::ShareState,
-            CoordinatorOp::Verify(_) => Purpose::Verification,
+            CoordinatorOp::Verify(_) | CoordinatorOp::Predecessor { .. } => Purpose::Verification,
             CoordinatorOp::EndOffsets | CoordinatorOp::ShareEndOffsets(_) | CoordinatorOp::ShareStart(_) => {
                 Purpose::EndOffsets
             }

@@ -112,7 +112,7 @@ impl Node {
                 self.peers.on_contact(&peer, Contact::Unauthorized, self.quorum.raft(), &world!(self, now));
             }
             replicas::Outcome::RoleChanged { topic, partition } => {
-                self.coordinators.on_role_changed(&topic, partition);
+                self.coordinators.on_role_changed(&topic, partition, &world!(self, now));
             }
             replicas::Outcome::UnreadyLeaders(brokers) => self.peers.set_unready_leaders(brokers),
             replicas::Outcome::PartitionAdvanced(key) => {

@@ -164,6 +164,29 @@ fn a_stopping_leader_completes_its_batches_and_appends_no_more() {
 }
 
 #[test]
+fn a_transaction_waits_for_a_stopping_coordinator_only_while_that_may_still_answer() {
+    type Fate = fn(&mut Cluster, i32);
+    let fates: [(Fate, _); 3] =
+        [(|_, _| {}, 0..300), (Cluster::kill, 0..300), (|cluster, id| _ = cluster.paused.insert(id), 2_500..3_500)];
+    for (fate, expected_ms) in fates {
+        let mut cluster = brokers();
+        let topic = create(&mut cluster, &[CONTROLLER], "1");
+        let mut ids = ["a", "b", "c"].into_iter().map(|id| (id, cluster.coordinator(transactions::TRANSACTION, id)));
+        let (id, coordinator) = ids.find(|(_, coordinator)| *coordinator != CONTROLLER).expect("three partitions");
+        let mut producer = cluster.init(id, 60_000);
+        stop(&mut cluster, coordinator);
+        while cluster.node(CONTROLLER).expect("runs").image().brokers[&NodeId(coordinator)].is_active() {
+            cluster.run(1);
+        }
+        fate(&mut cluster, coordinator);
+        let began_ms = cluster.now.mono_ms;
+        assert_eq!(cluster.write(id, &mut producer, topic, "a"), OK);
+        let waited_ms = cluster.now.mono_ms - began_ms;
+        assert!(expected_ms.contains(&waited_ms), "{waited_ms} ms instead of {expected_ms:?}");
+    }
+}
+
+#[test]
 fn a_successor_holds_a_batch_that_arrives_before_its_metadata() {
     let (mut cluster, topic) = with_topic(&[LEADER, SUCCESSOR, FOLLOWER], "2");
     cluster.paused.insert(SUCCESSOR);

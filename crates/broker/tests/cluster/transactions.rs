@@ -25,7 +25,7 @@ use storage::mem::MemDisk;
 use super::{Cluster, properties};
 
 const GROUP: i8 = 0;
-const TRANSACTION: i8 = 1;
+pub(super) const TRANSACTION: i8 = 1;
 
 pub(super) struct Producer {
     pub id: i64,
@@ -114,7 +114,7 @@ fn a_coordinator_that_is_almost_ready_refuses_nobody() {
 }
 
 impl Cluster {
-    fn coordinator(&mut self, key_type: i8, key: &str) -> i32 {
+    pub(super) fn coordinator(&mut self, key_type: i8, key: &str) -> i32 {
         let request =
             FindCoordinatorRequest { key_type, coordinator_keys: vec![key.to_owned().into()], ..Default::default() };
         for _ in 0..200 {
