@@ -1,9 +1,10 @@
 //! The connections that may have bytes to read, in the order of their turns.
 //!
 //! Connections take turns, so a client with a hundred connections and expensive requests would delay each other request a hundred times.
-//! After a long read, all connections of that client therefore share one turn in a slow lane. The other lane gets as much time, if it needs it.
+//! After a long read, or many short ones while a crowd waits, all connections of that client therefore share one turn in a slow lane.
+//! The other lane gets as much time, if it needs it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use broker::{ClientKey, ClientQueues};
@@ -11,6 +12,8 @@ use mio::Token;
 
 /// A read is long if its requests take this long.
 pub const LONG_READ: Duration = Duration::from_millis(1);
+/// While more connections than this wait, a client's reads add up to a long one.
+const CROWD: usize = 100;
 /// A client stays in the slow lane for this long after a long read.
 const SLOW_MS: i64 = 100;
 const CREDIT_MAX: Duration = Duration::from_millis(20);
@@ -29,6 +32,8 @@ pub struct ReadyQueue {
     slow: ClientQueues<Token>,
     /// Each has the time at which it leaves the slow lane.
     slow_clients: Vec<(ClientKey, i64)>,
+    /// The time that each client has used since the crowd formed, or since it was last sent to the slow lane.
+    crowd_times: BTreeMap<ClientKey, Duration>,
     /// The time that the ordinary lane may use before the slow lane's next turn.
     credit: Duration,
 }
@@ -72,16 +77,28 @@ impl ReadyQueue {
         work: u64,
         now_ms: impl Fn() -> i64,
     ) {
-        let long = client.filter(|_| took >= LONG_READ);
+        let cost = took + Duration::from_nanos(work);
+        let long = client.filter(|client| self.count_in_crowd(*client, cost) || took >= LONG_READ);
         if let Some(client) = long {
             self.slow_clients.retain(|(slow, _)| *slow != client);
             self.slow_clients.push((client, now_ms() + SLOW_MS));
         }
-        let cost = took + Duration::from_nanos(work);
         self.credit = match lane == Lane::Slow || long.is_some() {
             true => (self.credit + cost).min(CREDIT_MAX),
             false => self.credit.saturating_sub(cost),
         };
+    }
+
+    /// Returns whether the client's reads have added up to a long one.
+    #[inline]
+    fn count_in_crowd(&mut self, client: ClientKey, cost: Duration) -> bool {
+        if self.ordinary.len() <= CROWD {
+            self.crowd_times.clear();
+            return false;
+        }
+        let used = self.crowd_times.entry(client).or_default();
+        *used += cost;
+        *used >= LONG_READ && self.crowd_times.remove(&client).is_some()
     }
 }
 
@@ -113,6 +130,12 @@ mod tests {
         // A second slow client waits for one read of the first.
         [100, 101, 102].into_iter().for_each(|token| queue.push(Token(token)));
         assert_eq!([5_000; 5].map(|micros| read(&mut queue, micros, 0)), [100, 2, 101, 3, 102]);
+    }
+
+    #[test]
+    fn others_pass_a_crowd_of_short_reads() {
+        let mut queue = queue_of((0..100).cycle().take(1_000).chain([100]));
+        assert_eq!([300; 5].map(|micros| read(&mut queue, micros, 0)), [0, 1, 2, 3, 100]);
     }
 
     #[test]
