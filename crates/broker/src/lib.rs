@@ -26,6 +26,7 @@ mod planted;
 mod quorum;
 mod random;
 mod rate;
+mod rate_limit;
 mod recorder;
 mod registration;
 mod remote_logs;

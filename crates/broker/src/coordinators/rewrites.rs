@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::limits::ClientKey;
+use crate::rate_limit::RateLimit;
 
 /// An addition to a smaller transaction is not counted.
 const LARGE_PARTITIONS: usize = 100;
@@ -14,9 +15,8 @@ const LARGE_PARTITIONS: usize = 100;
 const PARTITIONS_PER_MS: i64 = 500;
 const BURST_MS: i64 = 20;
 
-/// The time at which each client has paid for its rewrites, in partitions since the clock's origin.
 #[derive(Default)]
-pub(super) struct RewritePace(BTreeMap<ClientKey, i64>);
+pub(super) struct RewritePace(BTreeMap<ClientKey, RateLimit<PARTITIONS_PER_MS, BURST_MS>>);
 
 impl RewritePace {
     /// Returns whether a transaction of `partitions` may grow now, and counts that.
@@ -24,11 +24,12 @@ impl RewritePace {
         if partitions < LARGE_PARTITIONS {
             return true;
         }
-        let now = now_ms * PARTITIONS_PER_MS;
-        self.0.retain(|_, paid| *paid > now);
-        let paid = self.0.entry(client).or_insert(now);
-        let is_admitted = *paid <= now + BURST_MS * PARTITIONS_PER_MS;
-        *paid += if is_admitted { partitions as i64 } else { 0 };
+        self.0.retain(|_, rate| !rate.is_unused(now_ms));
+        let rate = self.0.entry(client).or_default();
+        let is_admitted = rate.busy_until_ms(now_ms).is_none();
+        if is_admitted {
+            rate.count(partitions, now_ms);
+        }
         is_admitted
     }
 }

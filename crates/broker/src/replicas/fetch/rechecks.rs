@@ -3,10 +3,10 @@
 //! One append can wake thousands of fetches with thousands of partitions each. A thread therefore checks consumers' fetches at a
 //! limited rate, and postpones the others. Their clients get equal shares of that rate. A follower's fetch is never postponed.
 
-use protocol::time::Now;
 use replication::FetchSession;
 
 use super::fetch_plan::FetchPlanner;
+use crate::rate_limit::RateLimit;
 use crate::replicas::{Agenda, FetchWait, Outcome, World};
 
 /// A thread checks this many partitions in a millisecond, which is more than it can answer.
@@ -17,25 +17,7 @@ const BURST_MS: i64 = 4;
 const FETCH_PARTITIONS: usize = 4;
 
 /// The rate limit of one thread.
-#[derive(Default)]
-pub(in crate::replicas) struct CheckRate {
-    /// The time until which the allowance is used, counted in partitions.
-    used_until: i64,
-}
-
-impl CheckRate {
-    /// Returns the time at which the thread may go on, if it has to wait.
-    #[inline]
-    fn busy_until_ms(&self, now: Now) -> Option<i64> {
-        (self.used_until >= (now.mono_ms + BURST_MS) * PARTITIONS_PER_MS)
-            .then(|| self.used_until / PARTITIONS_PER_MS - BURST_MS + 1)
-    }
-
-    #[inline]
-    fn count(&mut self, partitions: usize, now: Now) {
-        self.used_until = self.used_until.max(now.mono_ms * PARTITIONS_PER_MS) + (partitions + FETCH_PARTITIONS) as i64;
-    }
-}
+pub(in crate::replicas) type CheckRate = RateLimit<PARTITIONS_PER_MS, BURST_MS>;
 
 impl FetchPlanner<'_> {
     /// A partition of a waiting fetch has changed.
@@ -55,7 +37,7 @@ impl FetchPlanner<'_> {
             self.check_or_postpone(id, wait, agenda, world);
         }
         while fetches.resume_ms().is_some_and(|at_ms| at_ms <= world.now.mono_ms) {
-            if let Some(until_ms) = agenda.check_rate.busy_until_ms(world.now) {
+            if let Some(until_ms) = agenda.check_rate.busy_until_ms(world.now.mono_ms) {
                 return fetches.resume_at(until_ms);
             }
             let Some((id, wait)) = fetches.take_postponed() else { return };
@@ -66,7 +48,7 @@ impl FetchPlanner<'_> {
     #[inline]
     fn check_or_postpone(&self, id: u64, wait: FetchWait, agenda: &mut Agenda, world: &World<'_>) {
         let fetches = self.purgatory.fetches();
-        match (&wait.requester, fetches.resume_ms().or(agenda.check_rate.busy_until_ms(world.now))) {
+        match (&wait.requester, fetches.resume_ms().or(agenda.check_rate.busy_until_ms(world.now.mono_ms))) {
             (Some(requester), Some(resume_ms)) => {
                 let (client, partitions) = (requester.client_key(), wait.source.inspect(FetchSession::ready_len));
                 fetches.postpone(id, wait, client, partitions.unwrap_or(0) + FETCH_PARTITIONS, resume_ms);
@@ -78,7 +60,7 @@ impl FetchPlanner<'_> {
     fn check(&self, id: u64, wait: FetchWait, agenda: &mut Agenda, world: &World<'_>) {
         let plan = self.plan_fetch(&wait, world);
         if wait.requester.is_some() {
-            agenda.check_rate.count(plan.partitions.len(), world.now);
+            agenda.check_rate.count(plan.partitions.len() + FETCH_PARTITIONS, world.now.mono_ms);
         }
         if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
             self.end_wait(id, &wait);
