@@ -106,7 +106,8 @@ impl Coordinators {
     pub fn next_deadline(&self) -> i64 {
         let runtimes_ms = self.groups.runtime.next_deadline().min(self.transactions.runtime.next_deadline());
         let asks_ms = self.verification.next_deadline().min(self.hanging.next_deadline());
-        let asks_ms = asks_ms.min(self.remote_offsets.next_deadline());
+        let asks_ms =
+            asks_ms.min(self.remote_offsets.next_deadline()).min(self.transactions.predecessors.next_deadline());
         runtimes_ms.min(self.markers.next_deadline()).min(asks_ms).min(self.share.next_deadline())
     }
 

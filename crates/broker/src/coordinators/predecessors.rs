@@ -3,29 +3,33 @@
 //! A leader that stops or is reassigned leaves the ISR, so its successor can commit before the leader has learned of the change. If the
 //! successor begins a transaction meanwhile, an Apache Kafka predecessor answers its EndTxn with INVALID_TXN_STATE, which is fatal.
 //!
-//! DIFFERS: a new Kafka coordinator serves as soon as it has loaded, which usually takes long enough. Zwirn's answers additions with
+//! DIFFERS: a new Kafka coordinator serves as soon as it has loaded, which usually takes long enough. Zwirn's answers partition leaders' additions with
 //! CONCURRENT_TRANSACTIONS until such a predecessor has resigned or closed its port, for at most 3 s.
 
 use std::collections::BTreeMap;
 
+use coordinator::partition_of;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use protocol::NodeId;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+use protocol::time::Now;
 
 use super::{CoordinatorOp, Outcome};
 use crate::links::Outgoing;
 use crate::world::World;
 
 const WAIT_MS: i64 = 3_000;
+const RETRY_MS: i64 = 20;
 
 /// A broker that may still take itself for the coordinator.
 struct Predecessor {
     broker: NodeId,
     until_ms: i64,
-    has_open_request: bool,
+    /// The time of the next request. It is `until_ms` while one is open.
+    due_ms: i64,
 }
 
 /// Both maps have partitions of `__transaction_state` as keys.
@@ -41,45 +45,61 @@ impl Predecessors {
     pub fn on_role_changed(&mut self, partition: i32, world: &World<'_>) {
         let topic = world.image.topic(TRANSACTIONS_TOPIC);
         let Some(state) = topic.and_then(|topic| topic.partitions.get(&partition)) else { return };
-        if let Some(broker) = self.leaders.insert(partition, state.leader)
-            && broker != state.leader
-            && state.leader == world.config.node_id
+        let previous = self.leaders.insert(partition, state.leader);
+        if state.leader != world.config.node_id {
+            self.awaited.remove(&partition);
+        } else if let Some(broker) = previous.filter(|broker| *broker != state.leader)
             && let Some(registration) = world.image.brokers.get(&broker).filter(|it| !it.fenced)
             && (registration.in_controlled_shutdown || !state.replicas.contains(&broker))
         {
-            let until_ms = world.now.mono_ms + WAIT_MS;
-            self.awaited.insert(partition, Predecessor { broker, until_ms, has_open_request: false });
+            let due_ms = world.now.mono_ms;
+            self.awaited.insert(partition, Predecessor { broker, until_ms: due_ms + WAIT_MS, due_ms });
         }
     }
 
-    /// Returns whether an addition to the transaction `id` has to be retried, and then asks the predecessor again.
-    pub fn delay_addition(&mut self, id: &str, partition: i32, now_ms: i64, outcomes: &mut Vec<Outcome>) -> bool {
-        let Some(predecessor) = self.awaited.get_mut(&partition).filter(|it| now_ms < it.until_ms) else {
-            return false;
-        };
-        if !std::mem::replace(&mut predecessor.has_open_request, true) {
-            let (op, request) = (CoordinatorOp::Predecessor { partition }, verification(id, partition));
+    pub fn is_awaited(&self, partition: i32) -> bool {
+        self.awaited.contains_key(&partition)
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.awaited.values().map(|predecessor| predecessor.due_ms).min().unwrap_or(i64::MAX)
+    }
+
+    /// Asks the predecessors that are due whether they still coordinate.
+    pub fn poll(&mut self, outcomes: &mut Vec<Outcome>, world: &World<'_>) {
+        if self.awaited.is_empty() {
+            return;
+        }
+        let count = world.image.topic(TRANSACTIONS_TOPIC).map_or(0, |topic| topic.partition_count());
+        self.awaited.retain(|partition, predecessor| *partition < count && world.now.mono_ms < predecessor.until_ms);
+        for (&partition, predecessor) in self.awaited.iter_mut().filter(|(_, it)| it.due_ms <= world.now.mono_ms) {
+            predecessor.due_ms = predecessor.until_ms;
+            let (op, request) = (CoordinatorOp::Predecessor { partition }, verification(partition, count));
             outcomes.push(Outcome::AskBroker { broker: predecessor.broker, op, request });
         }
-        true
     }
 
     /// `response` has the version and the body. It is `None` if the request has failed.
-    pub fn on_response(&mut self, partition: i32, response: Option<(i16, &[u8])>) {
+    pub fn on_response(&mut self, partition: i32, response: Option<(i16, &[u8])>, now: Now) {
         let response = response.and_then(|(version, body)| decode_all(body, version).ok());
         match self.awaited.get_mut(&partition) {
-            Some(predecessor) if response.is_some_and(is_from_coordinator) => predecessor.has_open_request = false,
+            Some(predecessor) if response.is_some_and(is_from_coordinator) => {
+                predecessor.due_ms = now.mono_ms + RETRY_MS
+            }
             _ => drop(self.awaited.remove(&partition)),
         }
     }
 }
 
 /// Builds a verification for a producer id that no transaction has. It changes nothing, and needs only CLUSTER_ACTION.
-fn verification(id: &str, partition: i32) -> Outgoing {
+fn verification(partition: i32, count: i32) -> Outgoing {
+    // The hashes of consecutive characters are consecutive.
+    let ids = ('0'..).map(String::from);
+    let id = ids.take(count as usize).find(|id| partition_of(id, count) == partition).unwrap_or_default();
     let topic =
         AddPartitionsToTxnTopic { name: TRANSACTIONS_TOPIC.into(), partitions: vec![partition], ..Default::default() };
     let transaction = AddPartitionsToTxnTransaction {
-        transactional_id: id.to_owned().into(),
+        transactional_id: id.into(),
         producer_id: -1,
         verify_only: true,
         topics: vec![topic],

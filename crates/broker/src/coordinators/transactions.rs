@@ -142,11 +142,11 @@ impl Coordinators {
         Ok((shard, token))
     }
 
-    /// Refuses an addition to a transaction whose client has used up its memory or its rate of rewrites, or whose previous
-    /// coordinator may still serve it.
-    pub fn admit_addition(&mut self, id: &str, world: &World<'_>) -> Result<(), ErrorCode> {
+    /// Refuses an addition to a transaction whose client has used up its memory or its rate of rewrites. It also refuses a
+    /// partition leader while the producer may still be using the previous coordinator.
+    pub fn admit_addition(&mut self, id: &str, is_from_leader: bool, world: &World<'_>) -> Result<(), ErrorCode> {
         let partition = self.transaction_partition(id, world)?;
-        if self.transactions.predecessors.delay_addition(id, partition, world.now.mono_ms, &mut self.outcomes) {
+        if is_from_leader && self.transactions.predecessors.is_awaited(partition) {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         if !self.memory.may_extend_transaction(partition, id, MemoryBudget::of(world.config).coordinators()) {
@@ -199,6 +199,7 @@ impl Coordinators {
         if needs_ids {
             self.poll_producer_ids(world);
         }
+        self.transactions.predecessors.poll(&mut self.outcomes, world);
         self.retry_verifications(world);
         self.poll_hanging_transactions(replicas, world);
         self.send_markers(world) || busy
@@ -347,7 +348,7 @@ impl Coordinators {
         match op {
             CoordinatorOp::Verify(conn) => self.on_verification_answer(conn, version, body, world),
             CoordinatorOp::Predecessor { partition } => {
-                self.transactions.predecessors.on_response(partition, Some((version, body)))
+                self.transactions.predecessors.on_response(partition, Some((version, body)), world.now)
             }
             CoordinatorOp::Markers(sent) => self.on_markers_answer(sent, version, body, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_answer(question, version, body, replicas, world),
@@ -362,7 +363,9 @@ impl Coordinators {
     pub fn on_failure(&mut self, op: CoordinatorOp, failure: Failure, world: &World<'_>) {
         match op {
             CoordinatorOp::Verify(conn) => self.on_verification_failure(conn, failure, world),
-            CoordinatorOp::Predecessor { partition } => self.transactions.predecessors.on_response(partition, None),
+            CoordinatorOp::Predecessor { partition } => {
+                self.transactions.predecessors.on_response(partition, None, world.now)
+            }
             CoordinatorOp::Markers(sent) => self.on_markers_failure(sent, failure, world),
             CoordinatorOp::Hanging(question) => self.on_hanging_failure(&question),
             // The next poll asks again.

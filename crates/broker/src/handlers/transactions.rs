@@ -86,7 +86,7 @@ pub(crate) fn add_partitions(
         let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
         let name = transaction.transactional_id.as_ref();
         let waiting = || Waiting::Add { request: id, index };
-        let admitted = coordinators.admit_addition(name, &call.world);
+        let admitted = coordinators.admit_addition(name, is_broker, &call.world);
         match admitted.and_then(|()| coordinators.transaction_call(name, waiting(), &call.world)) {
             Ok((shard, token)) => {
                 let partitions = partitions_of(&transaction.topics);

@@ -1,5 +1,6 @@
 //! Producers during a change of leader, and elections after a replica has lost records.
 
+use coordinator::transactions::TRANSACTIONS_TOPIC;
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::create_topics_request::CreatableReplicaAssignment;
 
@@ -80,8 +81,12 @@ pub(super) fn stop(cluster: &mut Cluster, id: i32) {
 }
 
 fn reassign(cluster: &mut Cluster, replicas: &[i32]) {
-    let partition = ReassignablePartition { replicas: Some(replicas.to_vec()), ..Default::default() };
-    let topic = ReassignableTopic { name: "t".into(), partitions: vec![partition], ..Default::default() };
+    reassign_partition(cluster, ("t", 0), replicas);
+}
+
+fn reassign_partition(cluster: &mut Cluster, (name, partition_index): (&str, i32), replicas: &[i32]) {
+    let partition = ReassignablePartition { partition_index, replicas: Some(replicas.to_vec()), ..Default::default() };
+    let topic = ReassignableTopic { name: name.into(), partitions: vec![partition], ..Default::default() };
     let request = AlterPartitionReassignmentsRequest { topics: vec![topic], ..Default::default() };
     cluster.ask(CONTROLLER, ApiKey::AlterPartitionReassignments, 1, &request);
 }
@@ -164,21 +169,20 @@ fn a_stopping_leader_completes_its_batches_and_appends_no_more() {
 }
 
 #[test]
-fn a_transaction_waits_for_a_stopping_coordinator_only_while_that_may_still_answer() {
-    type Fate = fn(&mut Cluster, i32);
-    let fates: [(Fate, _); 3] =
-        [(|_, _| {}, 0..300), (Cluster::kill, 0..300), (|cluster, id| _ = cluster.paused.insert(id), 2_500..3_500)];
-    for (fate, expected_ms) in fates {
+fn a_transaction_waits_for_the_previous_coordinator_only_while_that_may_still_answer() {
+    for (freezes_early, expected_ms) in [(true, 2_500..3_500), (false, 0..300)] {
         let mut cluster = brokers();
         let topic = create(&mut cluster, &[CONTROLLER], "1");
         let mut ids = ["a", "b", "c"].into_iter().map(|id| (id, cluster.coordinator(transactions::TRANSACTION, id)));
-        let (id, coordinator) = ids.find(|(_, coordinator)| *coordinator != CONTROLLER).expect("three partitions");
+        let (id, previous) = ids.find(|(_, coordinator)| *coordinator != CONTROLLER).expect("three partitions");
         let mut producer = cluster.init(id, 60_000);
-        stop(&mut cluster, coordinator);
-        while cluster.node(CONTROLLER).expect("runs").image().brokers[&NodeId(coordinator)].is_active() {
-            cluster.run(1);
-        }
-        fate(&mut cluster, coordinator);
+        let index = coordinator::partition_of(id, 3);
+        let state = cluster.node(CONTROLLER).expect("runs").image().topic(TRANSACTIONS_TOPIC).expect("exists").clone();
+        let others = state.partitions[&index].replicas.iter().map(|id| id.0).filter(|id| *id != previous);
+        cluster.paused.extend(freezes_early.then_some(previous));
+        reassign_partition(&mut cluster, (TRANSACTIONS_TOPIC, index), &Vec::from_iter(others));
+        cluster.run(100);
+        cluster.paused.insert(previous);
         let began_ms = cluster.now.mono_ms;
         assert_eq!(cluster.write(id, &mut producer, topic, "a"), OK);
         let waited_ms = cluster.now.mono_ms - began_ms;
