@@ -8,6 +8,7 @@ mod client_queues;
 mod controller;
 mod coordinators;
 mod effect;
+mod fair_queue;
 mod forwarding;
 mod gateway;
 mod handlers;
@@ -42,6 +43,7 @@ mod world;
 
 pub use client_queues::ClientQueues;
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
+pub use fair_queue::FairQueue;
 pub use gateway::{
     ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, LoginQueue, TopicTraffic, Traffic,
 };

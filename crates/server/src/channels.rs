@@ -1,6 +1,5 @@
 //! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
-mod backlog;
 mod memory;
 mod ready;
 
@@ -10,13 +9,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Frame;
+use broker::{ClientKey, FairQueue, Frame};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use self::backlog::WriteBacklog;
 use self::memory::UnsentBytes;
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
@@ -42,8 +40,10 @@ const TURN_FRAMES_MAX: usize = 1000;
 const TURN_TIME: Duration = Duration::from_millis(4);
 /// The work that a system call counts as, in addition to the bytes that it moves.
 const CALL_WORK: u64 = 8 * 1024;
-/// A pass of writes ends after this much work, apart from the writes to nodes.
+/// A pass of writes postpones clients' output after this much work.
 const PASS_WORK_MAX: u64 = TURN_FRAMES_MAX as u64 * CALL_WORK;
+/// A client's outputs up to this size do not wait behind its longer ones.
+const SHORT_OUTPUT_BYTES: usize = 16 * 1024;
 /// A quiet turn sends this much of the records that workers have loaded, which takes about as long as a produce request.
 const SLICE_BYTES: u64 = 64 * 1024;
 
@@ -62,7 +62,8 @@ pub struct Channels {
     ready: ReadyQueue,
     /// Connections that have bytes to write.
     dirty: Vec<Token>,
-    backlog: WriteBacklog,
+    /// The tokens of the connections whose output is postponed. A client's short and long outputs get separate shares.
+    backlog: FairQueue<(ClientKey, bool)>,
     /// Connections that have loaded records to write. Their readers are behind anyway, so the other connections go first.
     catching_up: VecDeque<Token>,
     /// The work of all connections since the last slice.
@@ -86,11 +87,11 @@ impl Channels {
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
             budget: Budget::new(shared.frame_bytes.clone(), frame_share(node.config()) / 2),
-            unsent: UnsentBytes::new(node.unsent_bytes()),
+            unsent: UnsentBytes::new(node, shared.threads()),
             paused: FxHashSet::default(),
             ready: ReadyQueue::default(),
             dirty: Vec::new(),
-            backlog: WriteBacklog::default(),
+            backlog: FairQueue::default(),
             catching_up: VecDeque::new(),
             work: 0,
             handshaking: Vec::new(),
@@ -324,7 +325,7 @@ impl Channels {
     }
 
     /// Writes pending output without the node lock, and returns the broken connections. Clients' output that exceeds `work_max`
-    /// waits for later passes.
+    /// waits for later passes, unless that would take too much memory.
     fn write(&mut self, work_max: u64, metrics: &mut Metrics) -> Vec<Token> {
         // A connection that uses up its share is listed again.
         let (count, mut wire) = (self.dirty.len(), std::mem::take(&mut self.wire));
@@ -336,7 +337,8 @@ impl Channels {
                 && let Some(channel) = self.all.get(&token)
                 && let Some(client) = channel.lane_client()
             {
-                self.backlog.push(token, client, channel.output.bytes());
+                let bytes = channel.output.bytes().min(output::TURN_BYTES_MAX);
+                self.backlog.push(token.0 as u64, (client, bytes <= SHORT_OUTPUT_BYTES), bytes + CALL_WORK as usize);
             } else if !self.write_channel(token, None, &mut staging, metrics) {
                 broken.push(token);
             }
@@ -344,9 +346,9 @@ impl Channels {
         self.dirty.drain(..count);
         // The writes to nodes never use up the share of the backlog.
         let work_before = self.work;
-        while has_backlog
-            && self.work - work_before < work_max
-            && let Some(token) = self.backlog.pop()
+        while !self.backlog.is_empty()
+            && (self.work - work_before < work_max || self.unsent.is_urgent())
+            && let Some(token) = self.backlog.pop().map(|id| Token(id as usize))
         {
             if !self.write_channel(token, None, &mut staging, metrics) {
                 broken.push(token);

@@ -274,6 +274,8 @@ impl Reactor {
         self.is_balance_due = true;
         let cx = &mut self.cx;
         cx.close_all(cx.channels.idle(cx.node.config().connections_max_idle_ms, now.mono_ms));
+        let threads = cx.node.shared().threads();
+        cx.channels.unsent.configure(&cx.node, threads);
         cx.channels.drain_abandoned(&mut cx.node);
         let evicted = cx.channels.evict_slow_senders(&mut cx.node);
         cx.close_all(evicted);

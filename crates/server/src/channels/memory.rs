@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use broker::{Limit, MemoryBudget};
+use broker::{Limit, MemoryBudget, Node};
 use mio::Token;
 
 use super::Channels;
@@ -29,11 +29,23 @@ pub struct UnsentBytes {
     pub(super) own: usize,
     /// The total includes this much for this thread.
     published: usize,
+    /// Above this, the thread postpones no write.
+    urgent_from: usize,
 }
 
 impl UnsentBytes {
-    pub(super) fn new(total: Arc<AtomicUsize>) -> UnsentBytes {
-        UnsentBytes { total, own: 0, published: 0 }
+    pub(super) fn new(node: &Node, threads: usize) -> UnsentBytes {
+        let mut unsent = UnsentBytes { total: node.unsent_bytes(), own: 0, published: 0, urgent_from: 0 };
+        unsent.configure(node, threads);
+        unsent
+    }
+
+    pub fn configure(&mut self, node: &Node, threads: usize) {
+        self.urgent_from = MemoryBudget::of(node.config()).responses() / 2 / threads;
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.own > self.urgent_from
     }
 
     /// Counts a response that goes to another thread's mailbox, and returns its `bytes`.
@@ -101,26 +113,29 @@ impl Channels {
     /// client reads.
     #[inline]
     pub fn evict_slow_readers(&mut self, node: &mut NodeLock) -> Vec<Token> {
-        if self.unsent.own == 0 {
+        if !self.unsent.is_urgent() {
             return Vec::new();
         }
         self.unsent.publish();
         let (total, limit) = (self.unsent.total.load(Relaxed), MemoryBudget::of(node.config()).responses());
-        if total <= limit || self.unsent.own <= limit / node.shared().threads() {
+        if total <= limit {
             return Vec::new();
         }
         let blocked = self.all.iter().filter(|(_, channel)| channel.write_blocked && channel.output.memory() > 0);
+        let blocked = Vec::from_iter(blocked.map(|(token, channel)| (*token, channel, channel.output.memory())));
+        // The total includes output that no socket has refused yet, for which these readers are not to blame.
+        let blocked_bytes: usize = blocked.iter().map(|(.., held)| held).sum();
+        let excess = (total - limit).min(blocked_bytes.saturating_sub(limit / node.shared().threads()));
         let now_ms = clock::mono_ms();
-        let (mut stalled, mut reading): (Vec<_>, Vec<_>) = blocked
-            .map(|(token, channel)| (*token, channel, channel.output.memory()))
-            .partition(|(_, channel, _)| now_ms - channel.last_written_ms >= STALLED_MS);
+        let (mut stalled, mut reading): (Vec<_>, Vec<_>) =
+            blocked.into_iter().partition(|(_, channel, _)| now_ms - channel.last_written_ms >= STALLED_MS);
         stalled.retain(|(_, channel, _)| !channel.is_from_node);
         if stalled.is_empty() {
             let largest = (0..reading.len()).max_by_key(|at| reading[*at].2);
-            let excess = total.saturating_sub(limit + largest.map_or(0, |at| reading.swap_remove(at).2));
+            let excess = excess.saturating_sub(largest.map_or(0, |at| reading.swap_remove(at).2));
             return evict(reading, excess, Limit::Responses(limit), node);
         }
-        evict(stalled, total - limit, Limit::Responses(limit), node)
+        evict(stalled, excess, Limit::Responses(limit), node)
     }
 }
 

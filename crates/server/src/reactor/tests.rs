@@ -378,18 +378,23 @@ fn a_large_response_counts_as_unsent_in_a_mailbox() {
 }
 
 #[test]
-fn a_crowd_of_responses_leaves_in_several_turns() {
-    let mut fixture = Fixture::start("");
-    let mut clients = Vec::from_iter((0..200).map(|_| fixture.connect(SECOND)));
-    for (_, token) in &clients {
-        let frame = Frame { bytes: framed(&vec![0; 60_000]), ..Frame::default() };
-        fixture.emit(SECOND, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
-    }
-    let second = fixture.on(SECOND);
-    second.handle_events(POLL);
-    let written = second.cx.channels.iter().filter(|(_, channel)| channel.work > 0).count();
-    assert!((100..200).contains(&written), "one turn has written to {written} connections");
-    clients.iter_mut().for_each(|(client, _)| fixture.expect_responses(client, &[0]));
+fn a_crowd_of_responses_leaves_in_several_turns_while_memory_allows() {
+    const CLIENTS: usize = 200;
+    let [relaxed, urgent] = [4096_u64, 256].map(|budget_mib| {
+        let settings = format!("socket.send.buffer.bytes=262144\nzwirn.memory.max.bytes={}", budget_mib << 20);
+        let mut fixture = Fixture::start(&settings);
+        let mut clients = Vec::from_iter((0..CLIENTS).map(|_| fixture.connect(SECOND)));
+        for (_, token) in &clients {
+            let frame = Frame { bytes: framed(&vec![0; 150_000]), ..Frame::default() };
+            fixture.emit(SECOND, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
+        }
+        let second = fixture.on(SECOND);
+        second.handle_events(POLL);
+        let writes = second.cx.channels.iter().filter(|(_, channel)| channel.work > 0).count();
+        clients.iter_mut().for_each(|(client, _)| fixture.expect_responses(client, &[0]));
+        writes
+    });
+    assert!(relaxed < CLIENTS && relaxed < urgent, "one turn has written to {relaxed} and {urgent} connections");
 }
 
 #[test]

@@ -19,6 +19,8 @@ use crate::replicas::{Agenda, FetchWait, Notice, Purgatory, Replica, ReplicaTabl
 
 /// After this many repeated reads, a fetch waits for its deadline or for the next change.
 const REREADS_MAX: u8 = 3;
+/// A cold read counts as this much if its partition has too many small segments to count them. It returns only one of them.
+const SMALL_SEGMENTS_BYTES: u64 = 1 << 20;
 /// Records from remote storage wait in memory for their response, so one fetch reads at most this much of them.
 pub(super) const REMOTE_BYTES_MAX: u32 = 16 << 20;
 
@@ -224,8 +226,7 @@ impl FetchPlanner<'_> {
             let bytes_max = part.entry.bytes_max.min(u32::try_from(left).unwrap_or(u32::MAX));
             let request = read_request(&part.entry, wait.isolation, bytes_max, true);
             reads.push((part.key, ReadQuery::Fetch(request)));
-            // A read returns the records of one segment, which is where this count ends.
-            left -= self.readable_bytes(part, wait, 1).min(u64::from(bytes_max));
+            left -= self.readable_bytes(part, wait, left.min(SMALL_SEGMENTS_BYTES)).min(u64::from(bytes_max));
             if left == 0 {
                 break;
             }

@@ -13,9 +13,9 @@ use protocol::time::Now;
 use replication::{Isolation, Reader};
 use storage::LoadedRecords;
 
-use super::fair_queue::FairQueue;
 use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
+use crate::fair_queue::FairQueue;
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::limits::ClientKey;
 use crate::replicas::FetchSource;
@@ -87,7 +87,7 @@ struct Registry {
     indexed_end: u64,
     deadlines: BTreeSet<(i64, u64)>,
     cold_checks: BTreeSet<(i64, u64)>,
-    postponed: FairQueue,
+    postponed: FairQueue<ClientKey>,
 }
 
 impl Registry {

@@ -1,7 +1,6 @@
 //! Delayed requests (`DelayedOperationPurgatory`). Each kind has a file, which decides when its response is released.
 
 mod delete_records;
-mod fair_queue;
 mod fetch;
 mod produce;
 mod waits;

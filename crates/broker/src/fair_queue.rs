@@ -2,20 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::limits::ClientKey;
-
 /// An item's position is the total cost of its client's earlier items. A client that had none waiting starts at the front.
 #[derive(Default)]
-pub(super) struct FairQueue {
+pub struct FairQueue<Client> {
     /// The position and the id of each item.
     items: BTreeSet<(u64, u64)>,
     /// The position of the last item that was taken.
     front: u64,
     /// The position of each client's next item.
-    ends: BTreeMap<ClientKey, u64>,
+    ends: BTreeMap<Client, u64>,
 }
 
-impl FairQueue {
+impl<Client: Copy + Default + Ord> FairQueue<Client> {
     pub fn len(&self) -> usize {
         self.items.len()
     }
@@ -26,7 +24,7 @@ impl FairQueue {
     }
 
     /// Returns the item's position.
-    pub fn push(&mut self, id: u64, client: ClientKey, cost: usize) -> u64 {
+    pub fn push(&mut self, id: u64, client: Client, cost: usize) -> u64 {
         // Clients that the front has passed are forgotten each time that the number of clients has doubled.
         if !self.ends.contains_key(&client) && self.ends.len().is_power_of_two() {
             self.ends.retain(|_, end| *end > self.front);
@@ -59,7 +57,7 @@ mod tests {
 
     #[test]
     fn many_cheap_items_pass_an_expensive_one_that_keeps_coming_back() {
-        let [wide, narrow] = [1, 2].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
+        let [wide, narrow] = [1, 2];
         let mut queue = FairQueue::default();
         queue.push(0, wide, 100);
         (1..=30).for_each(|id| _ = queue.push(id, narrow, 5));
