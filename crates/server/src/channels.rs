@@ -1,5 +1,6 @@
 //! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
+mod backlog;
 mod memory;
 mod ready;
 
@@ -9,12 +10,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{ClientKey, FairQueue, Frame};
+use broker::Frame;
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use self::backlog::{OutputKind, SHORT_BYTES, WriteBacklog};
 use self::memory::UnsentBytes;
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
@@ -42,8 +44,6 @@ const TURN_TIME: Duration = Duration::from_millis(4);
 const CALL_WORK: u64 = 8 * 1024;
 /// A pass of writes postpones clients' output after this much work.
 const PASS_WORK_MAX: u64 = TURN_FRAMES_MAX as u64 * CALL_WORK;
-/// A client's outputs up to this size do not wait behind its longer ones.
-const SHORT_OUTPUT_BYTES: usize = 16 * 1024;
 /// A quiet turn sends this much of the records that workers have loaded, which takes about as long as a produce request.
 const SLICE_BYTES: u64 = 64 * 1024;
 
@@ -62,8 +62,7 @@ pub struct Channels {
     ready: ReadyQueue,
     /// Connections that have bytes to write.
     dirty: Vec<Token>,
-    /// The tokens of the connections whose output is postponed. A client's short and long outputs get separate shares.
-    backlog: FairQueue<(ClientKey, bool)>,
+    backlog: WriteBacklog,
     /// Connections that have loaded records to write. Their readers are behind anyway, so the other connections go first.
     catching_up: VecDeque<Token>,
     /// The work of all connections since the last slice.
@@ -91,7 +90,7 @@ impl Channels {
             paused: FxHashSet::default(),
             ready: ReadyQueue::default(),
             dirty: Vec::new(),
-            backlog: FairQueue::default(),
+            backlog: WriteBacklog::default(),
             catching_up: VecDeque::new(),
             work: 0,
             handshaking: Vec::new(),
@@ -170,11 +169,12 @@ impl Channels {
 
     pub fn send(&mut self, token: Token, frame: Frame) {
         let Some(channel) = self.all.get_mut(&token) else { return };
-        // A channel that already has output is on a list, or its socket is full.
-        if channel.output.is_empty() {
+        // A channel that already has output is on a list, or its socket is full. A large frame can change its place in the backlog.
+        let memory = frame.memory();
+        if channel.output.is_empty() || (memory > SHORT_BYTES && !self.backlog.is_empty()) {
             self.dirty.push(token);
         }
-        self.unsent.own += frame.memory();
+        self.unsent.own += memory;
         channel.output.push(frame);
     }
 
@@ -337,21 +337,23 @@ impl Channels {
                 && let Some(channel) = self.all.get(&token)
                 && let Some(client) = channel.lane_client()
             {
-                let bytes = channel.output.bytes().min(output::TURN_BYTES_MAX);
-                self.backlog.push(token.0 as u64, (client, bytes <= SHORT_OUTPUT_BYTES), bytes + CALL_WORK as usize);
+                self.backlog.push(token, client, &channel.output);
             } else if !self.write_channel(token, None, &mut staging, metrics) {
                 broken.push(token);
             }
         }
         self.dirty.drain(..count);
-        // The writes to nodes never use up the share of the backlog.
-        let work_before = self.work;
-        while !self.backlog.is_empty()
-            && (self.work - work_before < work_max || self.unsent.is_urgent())
-            && let Some(token) = self.backlog.pop().map(|id| Token(id as usize))
-        {
-            if !self.write_channel(token, None, &mut staging, metrics) {
-                broken.push(token);
+        if !self.backlog.is_empty() {
+            for kind in [OutputKind::Light, OutputKind::Buffered] {
+                let work_before = self.work;
+                while (self.work - work_before < work_max / 2
+                    || kind == OutputKind::Buffered && self.unsent.is_urgent())
+                    && let Some(token) = self.backlog.pop(kind)
+                {
+                    if !self.write_channel(token, None, &mut staging, metrics) {
+                        broken.push(token);
+                    }
+                }
             }
         }
         // A busy turn sends as much as it has moved for others, so that readers that catch up get half of the thread.

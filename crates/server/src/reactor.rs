@@ -279,10 +279,14 @@ impl Reactor {
         cx.channels.drain_abandoned(&mut cx.node);
         let evicted = cx.channels.evict_slow_senders(&mut cx.node);
         cx.close_all(evicted);
+        let unread_bytes = cx.channels.unread_bytes();
+        cx.node.shared().set_unread_bytes(cx.thread, unread_bytes);
         // The first thread keeps the totals of the metrics.
         match &mut self.services {
             Some(services) => {
                 cx.metrics.add(&std::mem::take(&mut cx.node.shared().metrics), now.mono_ms);
+                let reader = cx.node.shared().slowest_reader();
+                cx.node.set_slowest_reader(reader);
                 services.housekeeping(cx, now);
             }
             None => cx.node.shared().metrics.add(&std::mem::take(&mut cx.metrics), now.mono_ms),

@@ -5,11 +5,11 @@
 //! and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes no second thread for a response, and a busy
 //! node uses the spare processors.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use broker::{Effect, Frame, LinkId, MemoryBudget};
+use broker::{ClientKey, Effect, Frame, LinkId, MemoryBudget};
 use metadata::config::NodeConfig;
 use mio::{Token, Waker};
 use rustc_hash::FxHashMap;
@@ -90,6 +90,8 @@ struct ThreadState {
     /// The fraction of time that this work took.
     busy: f64,
     idle: f64,
+    /// The memory that each of its clients held by not reading, at its last housekeeping.
+    unread_bytes: BTreeMap<ClientKey, usize>,
 }
 
 pub struct Shared {
@@ -152,6 +154,7 @@ impl Shared {
             work: 0,
             busy: 0.0,
             idle: 1.0,
+            unread_bytes: BTreeMap::new(),
         };
         self.states.push(state);
         self.states.len() - 1
@@ -171,6 +174,19 @@ impl Shared {
         for granted in self.reservations.release(token) {
             self.post(granted, ThreadMessage::Reserved(granted));
         }
+    }
+
+    pub fn set_unread_bytes(&mut self, thread: usize, bytes: BTreeMap<ClientKey, usize>) {
+        self.states[thread].unread_bytes = bytes;
+    }
+
+    /// The client that holds the most memory by not reading, with that memory.
+    pub fn slowest_reader(&self) -> Option<(ClientKey, usize)> {
+        let mut totals = BTreeMap::new();
+        for (client, bytes) in self.states.iter().flat_map(|state| &state.unread_bytes) {
+            *totals.entry(*client).or_default() += bytes;
+        }
+        totals.into_iter().max_by_key(|(_, bytes)| *bytes)
     }
 
     /// The average idle fraction of all threads.

@@ -38,6 +38,7 @@ use protocol::NodeId;
 use security::{Nonces, Principal};
 
 use crate::effect::{ConnId, Effect, ListenerKind};
+use crate::limits::ClientKey;
 use crate::world::World;
 use admission::Admission;
 use connections::Connections;
@@ -82,6 +83,7 @@ pub(crate) struct Gateway {
     stuck: StuckProducers,
     /// The memory of the responses that the driver has not sent yet.
     pub unsent_bytes: Arc<AtomicUsize>,
+    pub slowest_reader: Option<(ClientKey, usize)>,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -101,6 +103,7 @@ impl Gateway {
             token_logins: TokenLogins::default(),
             stuck: StuckProducers::default(),
             unsent_bytes: Arc::default(),
+            slowest_reader: None,
             local_answers: VecDeque::new(),
         }
     }

@@ -124,7 +124,8 @@ fn consumer_bytes_max(
     DataPath { gateway, thread, .. }: &DataPath<'_>,
 ) -> i32 {
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
-    let room = i32::try_from(gateway.response_room(&thread.responses, &call.world)).unwrap_or(i32::MAX);
+    let room = gateway.response_room(|| Some(call.cx.client_key()), &thread.responses, &call.world);
+    let room = i32::try_from(room).unwrap_or(i32::MAX);
     request.max_bytes.min(quota).min(room).min(call.world.config.fetch_max_bytes)
 }
 

@@ -28,7 +28,8 @@ pub(crate) fn respond(
     let by_follower = matches!(fetch.wait.reader, Reader::Follower { .. });
     if !by_follower {
         // One append can end the waits of many consumers.
-        fetch.wait.max_bytes = fetch.wait.max_bytes.min(gateway.response_room(&thread.responses, world));
+        let client = || Some(fetch.wait.requester.as_ref()?.client_key());
+        fetch.wait.max_bytes = fetch.wait.max_bytes.min(gateway.response_room(client, &thread.responses, world));
     }
     let result = replicas.read(&mut fetch, &mut thread.agenda, world);
     let wait = &fetch.wait;

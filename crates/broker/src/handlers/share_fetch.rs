@@ -162,7 +162,8 @@ fn acquire_limits(request: &ShareFetchRequest<'_>) -> AcquireLimits {
 fn response_bytes_max(call: &Call<'_>, gateway: &Gateway) -> i32 {
     let windows = u64::from((call.world.config.quota_window_num - 1).max(1).unsigned_abs());
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref()) / windows).unwrap_or(i32::MAX);
-    let room = i32::try_from(gateway.response_room(&Default::default(), &call.world)).unwrap_or(i32::MAX);
+    let room = gateway.response_room(|| Some(call.cx.client_key()), &Default::default(), &call.world);
+    let room = i32::try_from(room).unwrap_or(i32::MAX);
     quota.max(1).min(room).min(call.world.config.fetch_max_bytes.max(0))
 }
 

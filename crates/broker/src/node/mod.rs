@@ -89,7 +89,7 @@ use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
 use crate::forwarding::Forwarder;
 use crate::gateway::{ConnectionRights, Gateway, Reply};
 use crate::health::Health;
-use crate::limits::Limit;
+use crate::limits::{ClientKey, Limit};
 use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
@@ -281,6 +281,11 @@ impl Node {
     /// The driver counts the memory of unsent responses here. Consumers get smaller responses while it is short.
     pub fn unsent_bytes(&self) -> Arc<AtomicUsize> {
         self.gateway.unsent_bytes.clone()
+    }
+
+    /// Reports the client that holds the most of [`Node::unsent_bytes`] by not reading, and how much.
+    pub fn set_slowest_reader(&mut self, reader: Option<(ClientKey, usize)>) {
+        self.gateway.slowest_reader = reader;
     }
 
     /// Reports the thread time of the connection's last request, which began at `now`.

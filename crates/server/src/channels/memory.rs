@@ -2,11 +2,12 @@
 //! stall while others wait for their memory, and those whose responses pile up.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use broker::{Limit, MemoryBudget, Node};
+use broker::{ClientKey, Limit, MemoryBudget, Node};
 use mio::Token;
 
 use super::Channels;
@@ -29,7 +30,7 @@ pub struct UnsentBytes {
     pub(super) own: usize,
     /// The total includes this much for this thread.
     published: usize,
-    /// Above this, the thread postpones no write.
+    /// Above this, the thread postpones no write that frees memory.
     urgent_from: usize,
 }
 
@@ -121,8 +122,7 @@ impl Channels {
         if total <= limit {
             return Vec::new();
         }
-        let blocked = self.all.iter().filter(|(_, channel)| channel.write_blocked && channel.output.memory() > 0);
-        let blocked = Vec::from_iter(blocked.map(|(token, channel)| (*token, channel, channel.output.memory())));
+        let blocked = self.blocked();
         // The total includes output that no socket has refused yet, for which these readers are not to blame.
         let blocked_bytes: usize = blocked.iter().map(|(.., held)| held).sum();
         let excess = (total - limit).min(blocked_bytes.saturating_sub(limit / node.shared().threads()));
@@ -137,16 +137,33 @@ impl Channels {
         }
         evict(stalled, excess, Limit::Responses(limit), node)
     }
+
+    /// Returns the memory that each client holds by not reading.
+    pub fn unread_bytes(&self) -> BTreeMap<ClientKey, usize> {
+        if self.unsent.own == 0 { BTreeMap::new() } else { bytes_by_client(&self.blocked()) }
+    }
+
+    fn blocked(&self) -> Vec<Holder<'_>> {
+        let blocked = self.all.iter().filter(|(_, channel)| channel.write_blocked && channel.output.memory() > 0);
+        blocked.map(|(token, channel)| (*token, channel, channel.output.memory())).collect()
+    }
 }
 
-/// Selects the largest of the clients' connections until they hold `bytes`, and reports them.
-fn evict(
-    mut holders: Vec<(Token, &Channel, usize)>,
-    mut bytes: usize,
-    limit: Limit,
-    node: &mut NodeLock,
-) -> Vec<Token> {
-    holders.sort_unstable_by_key(|(token, _, held)| (Reverse(*held), *token));
+/// A connection whose socket is full, with the memory of its output.
+type Holder<'a> = (Token, &'a Channel, usize);
+
+fn bytes_by_client(holders: &[Holder<'_>]) -> BTreeMap<ClientKey, usize> {
+    let mut bytes = BTreeMap::new();
+    for (_, channel, held) in holders.iter().filter(|(_, channel, _)| !channel.is_from_node) {
+        *bytes.entry(channel.client).or_default() += held;
+    }
+    bytes
+}
+
+/// Selects the largest connections of the largest clients until they hold `bytes`, and reports them.
+fn evict(mut holders: Vec<Holder<'_>>, mut bytes: usize, limit: Limit, node: &mut NodeLock) -> Vec<Token> {
+    let of_clients = bytes_by_client(&holders);
+    holders.sort_by_cached_key(|(token, channel, held)| (Reverse((of_clients.get(&channel.client), *held)), *token));
     let mut evicted = Vec::new();
     for (token, channel, held) in holders {
         if let (Purpose::Conn { id, .. }, false, 1..) = (channel.purpose, channel.is_from_node, bytes) {

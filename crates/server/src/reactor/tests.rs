@@ -398,6 +398,37 @@ fn a_crowd_of_responses_leaves_in_several_turns_while_memory_allows() {
 }
 
 #[test]
+fn a_client_that_does_not_read_shrinks_only_its_own_fetches() {
+    let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
+    let (mut client, consumer) = fixture.connect(FIRST);
+    let value = "x".repeat(50_000);
+    fixture.submit(FIRST, &mut client, &create_topic(1));
+    for id in 2..6 {
+        fixture.expect_responses(&mut client, &Vec::from_iter(1..id));
+        fixture.submit(FIRST, &mut client, &produce(id, -1, &value));
+    }
+    fixture.expect_responses(&mut client, &[1, 2, 3, 4, 5]);
+    let (_idle, token) = fixture.connect(SECOND);
+    let second = &mut fixture.on(SECOND).cx.channels;
+    second.send(token, Frame { bytes: framed(&vec![0; 24 << 20]), ..Frame::default() });
+    fixture.run_until(BOTH, |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().write_blocked);
+    let own = fixture.on(FIRST).cx.channels.get(consumer).unwrap().client;
+    let batches = [own, broker::ClientKey::default()].map(|reader| {
+        fixture.on(SECOND).cx.channels.get_mut(token).unwrap().client = reader;
+        for thread in [SECOND, FIRST] {
+            let reactor = fixture.on(thread);
+            reactor.housekeeping();
+            (reactor.housekeeping_ms, reactor.is_balance_due) = (i64::MAX, false);
+        }
+        client.received.clear();
+        fixture.submit(FIRST, &mut client, &fetch(6, 1));
+        fixture.expect_responses(&mut client, &[6]);
+        client.received.len() / value.len()
+    });
+    assert_eq!(batches, [1, 4]);
+}
+
+#[test]
 fn a_refusal_on_the_second_loop_is_counted() {
     let mut fixture = Fixture::start("");
     let (_client, token) = fixture.connect(SECOND);
