@@ -285,8 +285,8 @@ impl Reactor {
         match &mut self.services {
             Some(services) => {
                 cx.metrics.add(&std::mem::take(&mut cx.node.shared().metrics), now.mono_ms);
-                let reader = cx.node.shared().slowest_reader();
-                cx.node.set_slowest_reader(reader);
+                let reader = cx.node.shared().largest_reader();
+                cx.node.set_largest_reader(reader);
                 services.housekeeping(cx, now);
             }
             None => cx.node.shared().metrics.add(&std::mem::take(&mut cx.metrics), now.mono_ms),

@@ -90,7 +90,7 @@ struct ThreadState {
     /// The fraction of time that this work took.
     busy: f64,
     idle: f64,
-    /// The memory that each of its clients held by not reading, at its last housekeeping.
+    /// The memory of each client's output at the thread's last housekeeping.
     unread_bytes: BTreeMap<ClientKey, usize>,
 }
 
@@ -180,8 +180,8 @@ impl Shared {
         self.states[thread].unread_bytes = bytes;
     }
 
-    /// The client that holds the most memory by not reading, with that memory.
-    pub fn slowest_reader(&self) -> Option<(ClientKey, usize)> {
+    /// The client whose output takes the most memory, with that memory.
+    pub fn largest_reader(&self) -> Option<(ClientKey, usize)> {
         let mut totals = BTreeMap::new();
         for (client, bytes) in self.states.iter().flat_map(|state| &state.unread_bytes) {
             *totals.entry(*client).or_default() += bytes;

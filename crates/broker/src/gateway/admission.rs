@@ -397,7 +397,7 @@ impl Gateway {
     }
 
     /// The bytes that a consumer's next response should not exceed, given the memory of the unsent ones. Only a quarter of what the
-    /// slowest reader holds counts against the others. Their responses then fill the share, and the driver closes that reader.
+    /// largest reader holds counts against the others. Their responses then fill the share, and the driver closes that reader.
     #[inline]
     pub fn response_room(
         &self,
@@ -405,7 +405,7 @@ impl Gateway {
         turn: &TurnResponses,
         world: &World<'_>,
     ) -> u32 {
-        let other = self.slowest_reader.filter(|(reader, _)| client() != Some(*reader));
+        let other = self.largest_reader.filter(|(reader, _)| client() != Some(*reader));
         turn.room(self.unsent_bytes.load(Relaxed).saturating_sub(other.map_or(0, |(_, bytes)| bytes / 4 * 3)), world)
     }
 

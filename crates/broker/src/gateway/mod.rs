@@ -83,7 +83,7 @@ pub(crate) struct Gateway {
     stuck: StuckProducers,
     /// The memory of the responses that the driver has not sent yet.
     pub unsent_bytes: Arc<AtomicUsize>,
-    pub slowest_reader: Option<(ClientKey, usize)>,
+    pub largest_reader: Option<(ClientKey, usize)>,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -103,7 +103,7 @@ impl Gateway {
             token_logins: TokenLogins::default(),
             stuck: StuckProducers::default(),
             unsent_bytes: Arc::default(),
-            slowest_reader: None,
+            largest_reader: None,
             local_answers: VecDeque::new(),
         }
     }

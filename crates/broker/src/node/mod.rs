@@ -283,9 +283,9 @@ impl Node {
         self.gateway.unsent_bytes.clone()
     }
 
-    /// Reports the client that holds the most of [`Node::unsent_bytes`] by not reading, and how much.
-    pub fn set_slowest_reader(&mut self, reader: Option<(ClientKey, usize)>) {
-        self.gateway.slowest_reader = reader;
+    /// Reports the client that holds the most of [`Node::unsent_bytes`], and how much.
+    pub fn set_largest_reader(&mut self, reader: Option<(ClientKey, usize)>) {
+        self.gateway.largest_reader = reader;
     }
 
     /// Reports the thread time of the connection's last request, which began at `now`.

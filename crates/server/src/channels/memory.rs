@@ -122,34 +122,35 @@ impl Channels {
         if total <= limit {
             return Vec::new();
         }
-        let blocked = self.blocked();
-        // The total includes output that no socket has refused yet, for which these readers are not to blame.
-        let blocked_bytes: usize = blocked.iter().map(|(.., held)| held).sum();
-        let excess = (total - limit).min(blocked_bytes.saturating_sub(limit / node.shared().threads()));
-        let now_ms = clock::mono_ms();
-        let (mut stalled, mut reading): (Vec<_>, Vec<_>) =
-            blocked.into_iter().partition(|(_, channel, _)| now_ms - channel.last_written_ms >= STALLED_MS);
-        stalled.retain(|(_, channel, _)| !channel.is_from_node);
-        if stalled.is_empty() {
-            let largest = (0..reading.len()).max_by_key(|at| reading[*at].2);
-            let excess = excess.saturating_sub(largest.map_or(0, |at| reading.swap_remove(at).2));
-            return evict(reading, excess, Limit::Responses(limit), node);
+        // The total includes the other threads' output, for which this thread's clients are not to blame.
+        let (mut holders, own_limit) = (self.holders(), limit / node.shared().threads());
+        let excess_of = |bytes: usize| (total - limit).min(bytes.saturating_sub(own_limit));
+        let blocked = || holders.iter().filter(|(_, channel, _)| channel.write_blocked);
+        let (blocked_excess, now_ms) = (excess_of(blocked().map(|(.., held)| held).sum()), clock::mono_ms());
+        let is_stalled = |channel: &Channel| !channel.is_from_node && now_ms - channel.last_written_ms >= STALLED_MS;
+        let stalled = Vec::from_iter(blocked().filter(|(_, channel, _)| is_stalled(channel)).copied());
+        if blocked_excess > 0 && !stalled.is_empty() {
+            return evict(stalled, blocked_excess, Limit::Responses(limit), node);
         }
-        evict(stalled, excess, Limit::Responses(limit), node)
+        let excess = excess_of(holders.iter().map(|(.., held)| held).sum());
+        let largest = (0..holders.len()).max_by_key(|at| holders[*at].2);
+        let excess = excess.saturating_sub(largest.map_or(0, |at| holders.swap_remove(at).2));
+        evict(holders, excess, Limit::Responses(limit), node)
     }
 
-    /// Returns the memory that each client holds by not reading.
+    /// Returns the memory of each client's output.
     pub fn unread_bytes(&self) -> BTreeMap<ClientKey, usize> {
-        if self.unsent.own == 0 { BTreeMap::new() } else { bytes_by_client(&self.blocked()) }
+        if self.unsent.own == 0 { BTreeMap::new() } else { bytes_by_client(&self.holders()) }
     }
 
-    fn blocked(&self) -> Vec<Holder<'_>> {
-        let blocked = self.all.iter().filter(|(_, channel)| channel.write_blocked && channel.output.memory() > 0);
-        blocked.map(|(token, channel)| (*token, channel, channel.output.memory())).collect()
+    /// Loaded records wait for slices of their own, so they count only once their socket is full.
+    fn holders(&self) -> Vec<Holder<'_>> {
+        let holders = self.all.iter().map(|(token, channel)| (*token, channel, channel.output.memory()));
+        holders.filter(|(_, it, held)| *held > 0 && (it.write_blocked || !it.output.has_loaded_records())).collect()
     }
 }
 
-/// A connection whose socket is full, with the memory of its output.
+/// A connection with the memory of the output that its last pass of writes has left.
 type Holder<'a> = (Token, &'a Channel, usize);
 
 fn bytes_by_client(holders: &[Holder<'_>]) -> BTreeMap<ClientKey, usize> {

@@ -398,6 +398,22 @@ fn a_crowd_of_responses_leaves_in_several_turns_while_memory_allows() {
 }
 
 #[test]
+fn output_that_no_socket_has_refused_yet_counts_for_its_client() {
+    let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
+    let clients = Vec::from_iter((0..6).map(|_| fixture.connect(SECOND)));
+    let second = fixture.on(SECOND);
+    for (at, (_, token)) in clients.iter().enumerate() {
+        // The first client has the two largest responses, and the second has more in all.
+        let (host, mib) = if at < 2 { (1, 9) } else { (2, 8) };
+        second.cx.channels.get_mut(*token).unwrap().client = broker::ClientKey::of(None, [10, 0, 0, host].into());
+        second.cx.channels.send(*token, Frame { bytes: vec![0; mib << 20], ..Frame::default() });
+    }
+    second.finish_turn();
+    let is_open = Vec::from_iter(clients.iter().map(|(_, token)| second.cx.channels.get(*token).is_some()));
+    assert_eq!(is_open, [true, true, false, false, true, true]);
+}
+
+#[test]
 fn a_client_that_does_not_read_shrinks_only_its_own_fetches() {
     let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
     let (mut client, consumer) = fixture.connect(FIRST);
