@@ -344,10 +344,10 @@ impl Channels {
         }
         self.dirty.drain(..count);
         if !self.backlog.is_empty() {
-            for kind in [OutputKind::Light, OutputKind::Buffered] {
+            for kind in [OutputKind::InMemory, OutputKind::InFiles] {
                 let work_before = self.work;
                 while (self.work - work_before < work_max / 2
-                    || kind == OutputKind::Buffered && self.unsent.is_urgent())
+                    || kind == OutputKind::InMemory && self.unsent.is_urgent())
                     && let Some(token) = self.backlog.pop(kind)
                 {
                     if !self.write_channel(token, None, &mut staging, metrics) {

@@ -11,10 +11,9 @@ pub const SHORT_BYTES: usize = 16 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OutputKind {
-    /// The output is short, or lies mostly in files.
-    Light,
-    /// A write frees about as much memory as it sends.
-    Buffered,
+    InFiles,
+    /// At least half of the output lies in memory, which a write frees.
+    InMemory,
 }
 
 /// Each kind of output has a queue, in which a client's short and long outputs count as two clients.
@@ -29,9 +28,8 @@ impl WriteBacklog {
 
     pub fn push(&mut self, token: Token, client: ClientKey, output: &Output) {
         let bytes = output.bytes().min(TURN_BYTES_MAX);
-        let is_short = bytes <= SHORT_BYTES;
-        let kind = if is_short || output.memory() < bytes / 2 { OutputKind::Light } else { OutputKind::Buffered };
-        self.0[kind as usize].push(token.0 as u64, (client, is_short), bytes + CALL_WORK as usize);
+        let kind = if output.memory() < bytes / 2 { OutputKind::InFiles } else { OutputKind::InMemory };
+        self.0[kind as usize].push(token.0 as u64, (client, bytes <= SHORT_BYTES), bytes + CALL_WORK as usize);
     }
 
     pub fn pop(&mut self, kind: OutputKind) -> Option<Token> {

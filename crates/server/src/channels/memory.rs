@@ -110,8 +110,8 @@ impl Channels {
         evicted
     }
 
-    /// Returns the connections that have to give up their unsent responses. A thread's largest response is always sent while its
-    /// client reads.
+    /// Returns the connections that have to give up their unsent responses, from the largest client down. A thread's largest
+    /// response is always sent while its client reads.
     #[inline]
     pub fn evict_slow_readers(&mut self, node: &mut NodeLock) -> Vec<Token> {
         if !self.unsent.is_urgent() {
@@ -122,20 +122,27 @@ impl Channels {
         if total <= limit {
             return Vec::new();
         }
-        // The total includes the other threads' output, for which this thread's clients are not to blame.
-        let (mut holders, own_limit) = (self.holders(), limit / node.shared().threads());
-        let excess_of = |bytes: usize| (total - limit).min(bytes.saturating_sub(own_limit));
-        let blocked = || holders.iter().filter(|(_, channel, _)| channel.write_blocked);
-        let (blocked_excess, now_ms) = (excess_of(blocked().map(|(.., held)| held).sum()), clock::mono_ms());
-        let is_stalled = |channel: &Channel| !channel.is_from_node && now_ms - channel.last_written_ms >= STALLED_MS;
-        let stalled = Vec::from_iter(blocked().filter(|(_, channel, _)| is_stalled(channel)).copied());
-        if blocked_excess > 0 && !stalled.is_empty() {
-            return evict(stalled, blocked_excess, Limit::Responses(limit), node);
+        let (mut holders, own_limit, now_ms) = (self.holders(), limit / node.shared().threads(), clock::mono_ms());
+        let of_clients = bytes_by_client(&holders);
+        // This thread has postponed the output that is not blocked, so only a client that holds much is to blame for it.
+        holders.retain(|(_, channel, _)| channel.write_blocked || of_clients[&channel.client] > own_limit / 2);
+        let held: usize = holders.iter().map(|(.., held)| held).sum();
+        let is_stalled = |channel: &Channel| channel.write_blocked && now_ms - channel.last_written_ms >= STALLED_MS;
+        let largest = (0..holders.len()).filter(|at| !is_stalled(holders[*at].1)).max_by_key(|at| holders[*at].2);
+        let spared = largest.map_or(0, |at| holders.swap_remove(at).2);
+        let mut excess = (total - limit).min(held.saturating_sub(own_limit)).saturating_sub(spared);
+        holders.sort_by_cached_key(|(token, channel, held)| {
+            (Reverse((of_clients[&channel.client], is_stalled(channel), *held)), *token)
+        });
+        let mut evicted = Vec::new();
+        for (token, channel, held) in holders {
+            if let (Purpose::Conn { id, .. }, 1..) = (channel.purpose, excess) {
+                node.evicted(id, Limit::Responses(limit), clock::now());
+                excess = excess.saturating_sub(held);
+                evicted.push(token);
+            }
         }
-        let excess = excess_of(holders.iter().map(|(.., held)| held).sum());
-        let largest = (0..holders.len()).max_by_key(|at| holders[*at].2);
-        let excess = excess.saturating_sub(largest.map_or(0, |at| holders.swap_remove(at).2));
-        evict(holders, excess, Limit::Responses(limit), node)
+        evicted
     }
 
     /// Returns the memory of each client's output.
@@ -145,33 +152,19 @@ impl Channels {
 
     /// Loaded records wait for slices of their own, so they count only once their socket is full.
     fn holders(&self) -> Vec<Holder<'_>> {
-        let holders = self.all.iter().map(|(token, channel)| (*token, channel, channel.output.memory()));
+        let of_clients = self.all.iter().filter(|(_, channel)| !channel.is_from_node);
+        let holders = of_clients.map(|(token, channel)| (*token, channel, channel.output.memory()));
         holders.filter(|(_, it, held)| *held > 0 && (it.write_blocked || !it.output.has_loaded_records())).collect()
     }
 }
 
-/// A connection with the memory of the output that its last pass of writes has left.
+/// A client's connection with the memory of the output that its last pass of writes has left.
 type Holder<'a> = (Token, &'a Channel, usize);
 
 fn bytes_by_client(holders: &[Holder<'_>]) -> BTreeMap<ClientKey, usize> {
     let mut bytes = BTreeMap::new();
-    for (_, channel, held) in holders.iter().filter(|(_, channel, _)| !channel.is_from_node) {
+    for (_, channel, held) in holders {
         *bytes.entry(channel.client).or_default() += held;
     }
     bytes
-}
-
-/// Selects the largest connections of the largest clients until they hold `bytes`, and reports them.
-fn evict(mut holders: Vec<Holder<'_>>, mut bytes: usize, limit: Limit, node: &mut NodeLock) -> Vec<Token> {
-    let of_clients = bytes_by_client(&holders);
-    holders.sort_by_cached_key(|(token, channel, held)| (Reverse((of_clients.get(&channel.client), *held)), *token));
-    let mut evicted = Vec::new();
-    for (token, channel, held) in holders {
-        if let (Purpose::Conn { id, .. }, false, 1..) = (channel.purpose, channel.is_from_node, bytes) {
-            node.evicted(id, limit, clock::now());
-            bytes = bytes.saturating_sub(held);
-            evicted.push(token);
-        }
-    }
-    evicted
 }

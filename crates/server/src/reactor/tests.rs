@@ -398,9 +398,10 @@ fn a_crowd_of_responses_leaves_in_several_turns_while_memory_allows() {
 }
 
 #[test]
-fn output_that_no_socket_has_refused_yet_counts_for_its_client() {
+fn the_client_with_the_most_output_loses_connections() {
     let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
     let clients = Vec::from_iter((0..6).map(|_| fixture.connect(SECOND)));
+    let (_third, small) = fixture.connect(SECOND);
     let second = fixture.on(SECOND);
     for (at, (_, token)) in clients.iter().enumerate() {
         // The first client has the two largest responses, and the second has more in all.
@@ -408,9 +409,14 @@ fn output_that_no_socket_has_refused_yet_counts_for_its_client() {
         second.cx.channels.get_mut(*token).unwrap().client = broker::ClientKey::of(None, [10, 0, 0, host].into());
         second.cx.channels.send(*token, Frame { bytes: vec![0; mib << 20], ..Frame::default() });
     }
+    // A third client has stalled with next to nothing.
+    second.cx.channels.send(small, Frame { bytes: vec![0; 100], ..Frame::default() });
+    let stalled = second.cx.channels.get_mut(small).unwrap();
+    (stalled.write_blocked, stalled.last_written_ms) = (true, -10_000);
     second.finish_turn();
     let is_open = Vec::from_iter(clients.iter().map(|(_, token)| second.cx.channels.get(*token).is_some()));
     assert_eq!(is_open, [true, true, false, false, true, true]);
+    assert!(second.cx.channels.get(small).is_some());
 }
 
 #[test]
