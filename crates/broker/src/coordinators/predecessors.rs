@@ -3,8 +3,9 @@
 //! A leader that stops or is reassigned leaves the ISR, so its successor can commit before the leader has learned of the change. If the
 //! successor begins a transaction meanwhile, an Apache Kafka predecessor answers its EndTxn with INVALID_TXN_STATE, which is fatal.
 //!
-//! DIFFERS: a new Kafka coordinator serves as soon as it has loaded, which usually takes long enough. Zwirn's answers partition leaders' additions with
-//! CONCURRENT_TRANSACTIONS until such a predecessor has resigned or closed its port, for at most 3 s.
+//! DIFFERS: a new transaction coordinator of Kafka serves as soon as it has loaded, which usually takes long enough. Zwirn's
+//! refuses partition leaders' additions with CONCURRENT_TRANSACTIONS until a stopping or reassigned predecessor has resigned or
+//! closed its port, for at most 3 s.
 
 use std::collections::BTreeMap;
 

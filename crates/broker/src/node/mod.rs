@@ -288,6 +288,10 @@ impl Node {
         self.gateway.largest_reader = reader;
     }
 
+    pub fn largest_reader(&self) -> Option<(ClientKey, usize)> {
+        self.gateway.largest_reader
+    }
+
     /// Reports the thread time of the connection's last request, which began at `now`.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
         self.gateway.request_took(conn, nanos, now);

@@ -420,6 +420,26 @@ fn the_client_with_the_most_output_loses_connections() {
 }
 
 #[test]
+fn small_readers_stay_connected_beside_a_large_one_on_another_loop() {
+    let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
+    let (_large, large) = fixture.connect(FIRST);
+    let small = Vec::from_iter((0..7).map(|_| fixture.connect(SECOND)));
+    let first = fixture.on(FIRST);
+    first.cx.channels.send(large, Frame { bytes: vec![0; 30 << 20], ..Frame::default() });
+    first.housekeeping();
+    (first.housekeeping_ms, first.is_balance_due) = (i64::MAX, false);
+    first.finish_turn();
+    let second = fixture.on(SECOND);
+    for (host, (_, token)) in (1..).zip(&small) {
+        let channel = second.cx.channels.get_mut(*token).unwrap();
+        (channel.client, channel.write_blocked) = (broker::ClientKey::of(None, [10, 0, 0, host].into()), true);
+        second.cx.channels.send(*token, Frame { bytes: vec![0; 4 << 20], ..Frame::default() });
+    }
+    second.finish_turn();
+    assert_eq!(second.cx.channels.iter().count(), small.len());
+}
+
+#[test]
 fn a_client_that_does_not_read_shrinks_only_its_own_fetches() {
     let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
     let (mut client, consumer) = fixture.connect(FIRST);
