@@ -397,7 +397,7 @@ impl Gateway {
     }
 
     /// The bytes that a consumer's next response should not exceed, given the memory of the unsent ones. Only a quarter of what the
-    /// largest reader holds counts against the others. Their responses then fill the share, and the driver closes that reader.
+    /// largest reader holds counts against the others.
     #[inline]
     pub fn response_room(
         &self,

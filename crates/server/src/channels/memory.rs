@@ -126,11 +126,11 @@ impl Channels {
         let of_clients = bytes_by_client(&holders);
         // This thread has postponed the output that is not blocked, so only a client that holds much is to blame for it.
         holders.retain(|(_, channel, _)| channel.write_blocked || of_clients[&channel.client] > own_limit / 2);
-        let held: usize = holders.iter().map(|(.., held)| held).sum();
-        // The others may fill the share beside the largest reader, which can be on another thread or have just lost its connections.
+        // The node lets the others exceed the share beside the largest reader, so their output closes nobody's connections.
         if let Some((largest, bytes)) = node.largest_reader().filter(|_| total <= 2 * limit) {
             holders.retain(|(_, channel, _)| channel.client == largest || of_clients[&channel.client] > bytes / 2);
         }
+        let held: usize = holders.iter().map(|(.., held)| held).sum();
         let is_stalled = |channel: &Channel| channel.write_blocked && now_ms - channel.last_written_ms >= STALLED_MS;
         let largest = (0..holders.len()).filter(|at| !is_stalled(holders[*at].1)).max_by_key(|at| holders[*at].2);
         let spared = largest.map_or(0, |at| holders.swap_remove(at).2);
