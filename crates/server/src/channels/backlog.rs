@@ -12,7 +12,7 @@ pub const SHORT_BYTES: usize = 16 * 1024;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OutputKind {
     InFiles,
-    /// At least half of the output lies in memory, which a write frees.
+    /// At least 1/16 of the output lies in memory, which a write frees.
     InMemory,
 }
 
@@ -28,7 +28,7 @@ impl WriteBacklog {
 
     pub fn push(&mut self, token: Token, client: ClientKey, output: &Output) {
         let bytes = output.bytes().min(TURN_BYTES_MAX);
-        let kind = if output.memory() < bytes / 2 { OutputKind::InFiles } else { OutputKind::InMemory };
+        let kind = if output.memory() < bytes / 16 { OutputKind::InFiles } else { OutputKind::InMemory };
         self.0[kind as usize].push(token.0 as u64, (client, bytes <= SHORT_BYTES), bytes + CALL_WORK as usize);
     }
 
