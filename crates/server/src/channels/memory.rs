@@ -30,7 +30,7 @@ pub struct UnsentBytes {
     pub(super) own: usize,
     /// The total includes this much for this thread.
     published: usize,
-    /// Above this, the thread postpones no write that frees memory.
+    /// Above this, the thread postpones only output that lies almost wholly in files.
     urgent_from: usize,
 }
 
@@ -126,7 +126,7 @@ impl Channels {
         let of_clients = bytes_by_client(&holders);
         // This thread has postponed the output that is not blocked, so only a client that holds much is to blame for it.
         holders.retain(|(_, channel, _)| channel.write_blocked || of_clients[&channel.client] > own_limit / 2);
-        // The node lets the others exceed the share beside the largest reader, so their output closes nobody's connections.
+        // The node lets much smaller clients exceed the share beside the largest reader, so their output does not count.
         if let Some((largest, bytes)) = node.largest_reader().filter(|_| total <= 2 * limit) {
             holders.retain(|(_, channel, _)| channel.client == largest || of_clients[&channel.client] > bytes / 2);
         }
