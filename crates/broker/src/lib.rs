@@ -33,6 +33,7 @@ mod registration;
 mod remote_logs;
 mod replicas;
 mod request_holds;
+mod response_memory;
 mod settings;
 mod share_partitions;
 mod status;
@@ -53,6 +54,7 @@ pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_
 pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError, check_metadata_location};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
+pub use response_memory::{Charge, ResponseMemory, UNCOUNTED_RESPONSE_BYTES};
 pub use status::{
     BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupCounts, GroupStatus, HealthStatus,
     JobCounts, LatencySample, LedSegments, NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues,

@@ -7,11 +7,8 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 
 use metadata::config::NodeConfig;
-use protocol::time::Now;
 use rustc_hash::FxBuildHasher;
 use security::Principal;
-
-use crate::world::World;
 
 /// A frame up to this size cannot exceed a limit, so it is not measured.
 pub(crate) const SMALL_FRAME_BYTES: usize = 4 << 10;
@@ -56,7 +53,7 @@ impl MemoryBudget {
         2 * self.requests()
     }
 
-    /// Responses that their clients have not read yet.
+    /// Responses that their clients have not read yet, and the records that are loaded for them.
     pub fn responses(self) -> usize {
         self.0 / 8
     }
@@ -251,6 +248,11 @@ impl ClientKey {
     /// All reads for dead letters share this client's turn.
     pub(crate) const DEAD_LETTERS: ClientKey = ClientKey(1);
 
+    /// Whether this stands for the node's own work.
+    pub(crate) fn is_internal(self) -> bool {
+        self == ClientKey::default() || self == ClientKey::DEAD_LETTERS
+    }
+
     /// Identifies the client for the crates below this one.
     pub(crate) fn number(self) -> u64 {
         self.0
@@ -270,42 +272,6 @@ fn write_capped(f: &mut fmt::Formatter<'_>, what: &str, own: usize, all: usize) 
 /// gets at most four fifths, and the largest users are the first to stop growing.
 pub(crate) fn may_hold(own: usize, total: usize, limit: usize) -> bool {
     own <= limit.saturating_sub(total).saturating_mul(4)
-}
-
-/// The bytes of the large fetch responses of a thread's current turn. The driver counts their memory only after the turn.
-#[derive(Default)]
-pub(crate) struct TurnResponses {
-    /// Each of the other threads may be building as much.
-    pub other_threads: usize,
-    at_ms: i64,
-    bytes: usize,
-}
-
-impl TurnResponses {
-    /// A response may always have this many bytes of records.
-    const ROOM_BYTES_MIN: usize = 64 << 10;
-
-    fn bytes_at(&self, now: Now) -> usize {
-        if self.at_ms == now.mono_ms { self.bytes } else { 0 }
-    }
-
-    #[inline]
-    pub fn add(&mut self, bytes: usize, now: Now) {
-        if bytes > Self::ROOM_BYTES_MIN {
-            (self.at_ms, self.bytes) = (now.mono_ms, self.bytes_at(now) + bytes);
-        }
-    }
-
-    /// The bytes that a consumer's next response should not exceed. `unsent_bytes` are those of earlier turns.
-    #[inline]
-    pub fn room(&self, unsent_bytes: usize, world: &World<'_>) -> u32 {
-        let used = unsent_bytes + self.bytes_at(world.now) * (1 + self.other_threads);
-        if used == 0 {
-            return u32::MAX;
-        }
-        let free = (MemoryBudget::of(world.config).responses() / 2).saturating_sub(used);
-        u32::try_from((free / 4).max(Self::ROOM_BYTES_MIN)).unwrap_or(u32::MAX)
-    }
 }
 
 /// The use of one share of the memory. Invariant: `total` is the sum of `by_client`, which has no zeros.

@@ -4,7 +4,6 @@ use protocol::records::Scratch;
 
 use crate::effect::Effect;
 use crate::gateway::Traffic;
-use crate::limits::TurnResponses;
 use crate::replicas::Agenda;
 
 /// The work that batches have taken on a network thread.
@@ -20,7 +19,6 @@ pub(crate) struct ThreadState {
     pub agenda: Agenda,
     /// The traffic since the gateway last collected it.
     pub traffic: Traffic,
-    pub responses: TurnResponses,
     /// The buffer that every decompression reuses.
     pub scratch: Scratch,
     /// Any number of produce requests can resume in one turn of the node, so they share the limits of one.

@@ -1,11 +1,14 @@
 //! The read-only view of the cluster that a component receives with each call.
 
+use std::sync::Arc;
+
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use protocol::Offset;
 use protocol::time::Now;
 
 use crate::metadata_barrier::{MetadataBarrier, Ticket};
+use crate::response_memory::ResponseMemory;
 
 /// The stages of a broker's life cycle (KIP-631).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +45,7 @@ pub(crate) struct World<'a> {
     pub broker: Option<BrokerState>,
     pub is_active_controller: bool,
     pub barrier: &'a MetadataBarrier,
+    pub responses: &'a Arc<ResponseMemory>,
     pub now: Now,
 }
 

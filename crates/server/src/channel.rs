@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use broker::{Attempt, ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Node};
+use broker::{Attempt, Charge, ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Node, ResponseMemory};
 use mio::Token;
 use mio::net::TcpStream;
 use protocol::api::ApiKey;
@@ -109,6 +109,8 @@ pub struct Channel {
     pub purpose: Purpose,
     pub reader: FrameReader,
     pub output: Output,
+    /// The part of the output's memory that counts against `client`.
+    pub charge: Charge,
     /// Readiness is edge-triggered and reported only once, so this flag remembers it.
     pub readable: bool,
     /// The channel is in its thread's `ready` queue.
@@ -145,6 +147,7 @@ impl Channel {
             },
             purpose,
             output: Output::default(),
+            charge: Charge::default(),
             readable: false,
             is_queued: false,
             hung_up: false,
@@ -172,6 +175,14 @@ impl Channel {
         match self.purpose {
             Purpose::Conn { id, .. } => self.is_output_full() || !node.may_read(id),
             Purpose::Link { .. } => false,
+        }
+    }
+
+    #[inline]
+    pub fn count_output(&mut self, responses: &Arc<ResponseMemory>) {
+        let bytes = if self.is_from_node { 0 } else { self.output.memory() };
+        if bytes != self.charge.bytes() {
+            self.charge.set(responses, self.client, bytes);
         }
     }
 

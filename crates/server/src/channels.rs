@@ -10,14 +10,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Frame;
+use broker::{Frame, Node, ResponseMemory, UNCOUNTED_RESPONSE_BYTES};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use self::backlog::{OutputKind, SHORT_BYTES, WriteBacklog};
-use self::memory::UnsentBytes;
+use self::backlog::{OutputKind, WriteBacklog};
+use self::memory::ReaderScan;
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation, TurnClock};
@@ -56,7 +56,8 @@ pub struct Channels {
     /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
     budget: Budget,
-    pub unsent: UnsentBytes,
+    responses: Arc<ResponseMemory>,
+    reader_scan: ReaderScan,
     /// Connections that the node or their own unsent output holds back.
     paused: FxHashSet<Token>,
     ready: ReadyQueue,
@@ -86,17 +87,23 @@ impl Channels {
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
             budget: Budget::new(shared.frame_bytes.clone(), frame_share(node.config()) / 2),
-            unsent: UnsentBytes::new(node, shared.threads()),
+            responses: node.response_memory().clone(),
+            reader_scan: ReaderScan::default(),
             paused: FxHashSet::default(),
             ready: ReadyQueue::default(),
             dirty: Vec::new(),
-            backlog: WriteBacklog::default(),
+            backlog: WriteBacklog::new(node.config(), shared.threads()),
             catching_up: VecDeque::new(),
             work: 0,
             handshaking: Vec::new(),
             has_company: false,
             records: Scratch::default(),
         }
+    }
+
+    pub fn configure(&mut self, node: &Node, threads: usize) {
+        self.backlog.configure(node.config(), threads);
+        self.reader_scan = ReaderScan::default();
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (Token, &Channel)> {
@@ -162,20 +169,22 @@ impl Channels {
     pub fn remove(&mut self, token: Token) -> Option<Channel> {
         let mut channel = self.all.remove(&token)?;
         channel.reader.discard(&mut self.budget);
-        self.unsent.own -= channel.output.memory();
         self.paused.remove(&token);
         Some(channel)
     }
 
     pub fn send(&mut self, token: Token, frame: Frame) {
         let Some(channel) = self.all.get_mut(&token) else { return };
-        // A channel that already has output is on a list, or its socket is full. A large frame can change its place in the backlog.
-        let memory = frame.memory();
-        if channel.output.is_empty() || (memory > SHORT_BYTES && !self.backlog.is_empty()) {
+        let was_empty = channel.output.is_empty();
+        channel.output.push(frame);
+        let is_large = channel.output.memory() > UNCOUNTED_RESPONSE_BYTES;
+        if is_large {
+            channel.count_output(&self.responses);
+        }
+        // A channel that had output is on a list, or its socket is full. The backlog has to learn that the output has grown.
+        if was_empty || (is_large && !channel.write_blocked && !self.backlog.is_empty()) {
             self.dirty.push(token);
         }
-        self.unsent.own += memory;
-        channel.output.push(frame);
     }
 
     /// Passes `pass` and further reads to the node, and releases the node lock while it reads. Returns the connections
@@ -346,8 +355,7 @@ impl Channels {
         if !self.backlog.is_empty() {
             for kind in [OutputKind::InMemory, OutputKind::InFiles] {
                 let work_before = self.work;
-                while (self.work - work_before < work_max / 2
-                    || kind == OutputKind::InMemory && self.unsent.is_urgent())
+                while (self.work - work_before < work_max / 2 || self.backlog.is_full(kind))
                     && let Some(token) = self.backlog.pop(kind)
                 {
                     if !self.write_channel(token, None, &mut staging, metrics) {
@@ -367,7 +375,6 @@ impl Channels {
             left = left.saturating_sub(std::mem::take(&mut self.work));
         }
         self.wire = wire;
-        self.unsent.publish();
         broken
     }
 
@@ -400,9 +407,8 @@ impl Channels {
             }
             return true;
         }
-        let memory = channel.output.memory();
         let written = channel.write(staging, slice.unwrap_or(output::TURN_BYTES_MAX));
-        self.unsent.own -= memory - channel.output.memory();
+        channel.count_output(&self.responses);
         match written {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;
@@ -495,14 +501,12 @@ impl Channels {
             && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
             && channel.reservation != Reservation::Waiting;
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
-        self.unsent.own -= channel.output.memory();
         self.paused.remove(&token);
         Some(channel)
     }
 
     /// Takes a channel from another thread. It goes on both lists, which is harmless if it has nothing to do.
     pub fn adopt(&mut self, token: Token, mut channel: Channel) {
-        self.unsent.own += channel.output.memory();
         (channel.is_queued, channel.write_blocked) = (false, false);
         self.all.insert(token, channel);
         self.is_readable(token);

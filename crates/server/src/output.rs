@@ -129,7 +129,7 @@ impl Output {
     }
 
     pub fn push(&mut self, frame: Frame) {
-        let Frame { mut bytes, splices, regions } = frame;
+        let Frame { mut bytes, splices, regions, .. } = frame;
         // Splitting from the back copies each part only once.
         let mut tail = Vec::with_capacity(2 * regions.len());
         for (splice, region) in splices.iter().zip(regions).rev() {
@@ -360,6 +360,7 @@ mod tests {
                         Splice { at: 6, len: 2, id: 2 },
                     ],
                     regions: vec![region(4, 3), region(0, 1), region(8, 2)],
+                    ..Frame::default()
                 });
                 assert_eq!(output.bytes(), 17);
                 output.push_bytes(tail.clone().into_bytes());
@@ -385,7 +386,12 @@ mod tests {
     fn loaded_records_leave_in_slices_and_count_as_memory() {
         let records = "0123456789".repeat(PACKET_BYTES / 4);
         let splices = vec![Splice { at: 1, len: records.len() as u32, id: 0 }];
-        let frame = Frame { bytes: b"<>".to_vec(), splices, regions: vec![Region::Loaded(records.clone().into())] };
+        let frame = Frame {
+            bytes: b"<>".to_vec(),
+            splices,
+            regions: vec![Region::Loaded(records.clone().into())],
+            ..Frame::default()
+        };
         let (mut output, memory, (ours, theirs)) = (Output::default(), frame.memory(), UnixStream::pair().unwrap());
         output.push(frame);
         assert!(output.has_loaded_records() && [output.memory(), memory] == [records.len() + 2; 2]);
@@ -408,7 +414,7 @@ mod tests {
             let (mut output, (ours, theirs)) = (Output::default(), UnixStream::pair().unwrap());
             let (splices, regions) =
                 (vec![Splice { at: 1, len, id: 0 }], vec![Region::File { file: file.clone(), at, len }]);
-            output.push(Frame { bytes: b"<>".to_vec(), splices, regions });
+            output.push(Frame { bytes: b"<>".to_vec(), splices, regions, ..Frame::default() });
             output
                 .write(ours, copy, TURN_BYTES_MAX)
                 .and_then(|_| io::read_to_string(theirs))

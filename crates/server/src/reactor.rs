@@ -211,10 +211,7 @@ impl Reactor {
     fn on_message(&mut self, message: ThreadMessage) {
         let cx = &mut self.cx;
         match message {
-            ThreadMessage::Send { token, frame, counted_bytes } => {
-                cx.channels.unsent.on_received(counted_bytes);
-                cx.channels.send(token, frame);
-            }
+            ThreadMessage::Send { token, frame } => cx.channels.send(token, frame),
             ThreadMessage::Close(token, reason) => cx.close(token, reason),
             ThreadMessage::Drop(token) => cx.on_closed(token, None),
             ThreadMessage::Adopt(token, channel) => cx.adopt(token, *channel),
@@ -275,18 +272,14 @@ impl Reactor {
         let cx = &mut self.cx;
         cx.close_all(cx.channels.idle(cx.node.config().connections_max_idle_ms, now.mono_ms));
         let threads = cx.node.shared().threads();
-        cx.channels.unsent.configure(&cx.node, threads);
+        cx.channels.configure(&cx.node, threads);
         cx.channels.drain_abandoned(&mut cx.node);
         let evicted = cx.channels.evict_slow_senders(&mut cx.node);
         cx.close_all(evicted);
-        let unread_bytes = cx.channels.unread_bytes();
-        cx.node.shared().set_unread_bytes(cx.thread, unread_bytes);
         // The first thread keeps the totals of the metrics.
         match &mut self.services {
             Some(services) => {
                 cx.metrics.add(&std::mem::take(&mut cx.node.shared().metrics), now.mono_ms);
-                let reader = cx.node.shared().largest_reader();
-                cx.node.set_largest_reader(reader);
                 services.housekeeping(cx, now);
             }
             None => cx.node.shared().metrics.add(&std::mem::take(&mut cx.metrics), now.mono_ms),

@@ -5,11 +5,11 @@
 //! and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes no second thread for a response, and a busy
 //! node uses the spare processors.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use broker::{ClientKey, Effect, Frame, LinkId, MemoryBudget};
+use broker::{Effect, Frame, LinkId, MemoryBudget};
 use metadata::config::NodeConfig;
 use mio::{Token, Waker};
 use rustc_hash::FxHashMap;
@@ -35,11 +35,9 @@ const CROWDED: f64 = 0.1;
 
 /// A message from one network thread to another.
 pub enum ThreadMessage {
-    /// The sender has counted `counted_bytes` of the frame as unsent.
     Send {
         token: Token,
         frame: Frame,
-        counted_bytes: usize,
     },
     Close(Token, String),
     /// The node no longer wants this link.
@@ -90,8 +88,6 @@ struct ThreadState {
     /// The fraction of time that this work took.
     busy: f64,
     idle: f64,
-    /// The memory of each client's output at the thread's last housekeeping.
-    unread_bytes: BTreeMap<ClientKey, usize>,
 }
 
 pub struct Shared {
@@ -154,7 +150,6 @@ impl Shared {
             work: 0,
             busy: 0.0,
             idle: 1.0,
-            unread_bytes: BTreeMap::new(),
         };
         self.states.push(state);
         self.states.len() - 1
@@ -174,19 +169,6 @@ impl Shared {
         for granted in self.reservations.release(token) {
             self.post(granted, ThreadMessage::Reserved(granted));
         }
-    }
-
-    pub fn set_unread_bytes(&mut self, thread: usize, bytes: BTreeMap<ClientKey, usize>) {
-        self.states[thread].unread_bytes = bytes;
-    }
-
-    /// The client whose output takes the most memory, with that memory.
-    pub fn largest_reader(&self) -> Option<(ClientKey, usize)> {
-        let mut totals = BTreeMap::new();
-        for (client, bytes) in self.states.iter().flat_map(|state| &state.unread_bytes) {
-            *totals.entry(*client).or_default() += bytes;
-        }
-        totals.into_iter().max_by_key(|(_, bytes)| *bytes)
     }
 
     /// The average idle fraction of all threads.

@@ -120,6 +120,11 @@ pub struct ReadPlan {
 }
 
 impl ReadPlan {
+    /// The bytes that a response holds in memory for these records.
+    pub fn memory(&self) -> usize {
+        if self.loaded.is_some() || self.len <= crate::COPY_BYTES_MAX { self.len as usize } else { 0 }
+    }
+
     pub fn bytes(self) -> io::Result<Vec<u8>> {
         if let Some(bytes) = self.loaded {
             return Ok(bytes);

@@ -9,6 +9,8 @@ use protocol::api::ApiKey;
 use protocol::wire::Splice;
 use storage::FileRef;
 
+use crate::response_memory::Charge;
+
 pub use pattern_match::PatternMatch;
 pub use validation::BatchValidation;
 pub(crate) use validation::{PendingBatch, PreparedBatch, PreparedBatches};
@@ -42,12 +44,14 @@ pub enum Region {
 }
 
 /// A whole frame, its four length bytes included.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Frame {
     pub bytes: Vec<u8>,
     /// Regions to insert, in order; `splices[i]` says before which byte `regions[i]` belongs.
     pub splices: Vec<Splice>,
     pub regions: Vec<Region>,
+    /// A large fetch response counts against its client from the start, so that the next ones shrink.
+    pub charge: Charge,
 }
 
 impl Frame {

@@ -27,7 +27,7 @@ use super::turns::Turns;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES, TurnResponses};
+use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES};
 use crate::world::World;
 
 /// A request may list each partition of the cluster with its topic, or with three replicas.
@@ -394,19 +394,6 @@ impl Gateway {
         if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.is_node = true;
         }
-    }
-
-    /// The bytes that a consumer's next response should not exceed, given the memory of the unsent ones. Only a quarter of what the
-    /// largest reader holds counts against the others.
-    #[inline]
-    pub fn response_room(
-        &self,
-        client: impl FnOnce() -> Option<ClientKey>,
-        turn: &TurnResponses,
-        world: &World<'_>,
-    ) -> u32 {
-        let other = self.largest_reader.filter(|(reader, _)| client() != Some(*reader));
-        turn.room(self.unsent_bytes.load(Relaxed).saturating_sub(other.map_or(0, |(_, bytes)| bytes / 4 * 3)), world)
     }
 
     pub fn waiting_request_bytes(&self) -> usize {

@@ -30,7 +30,6 @@ mod turns;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
@@ -38,7 +37,6 @@ use protocol::NodeId;
 use security::{Nonces, Principal};
 
 use crate::effect::{ConnId, Effect, ListenerKind};
-use crate::limits::ClientKey;
 use crate::world::World;
 use admission::Admission;
 use connections::Connections;
@@ -81,9 +79,6 @@ pub(crate) struct Gateway {
     nonces: Nonces,
     token_logins: TokenLogins,
     stuck: StuckProducers,
-    /// The memory of the responses that the driver has not sent yet.
-    pub unsent_bytes: Arc<AtomicUsize>,
-    pub largest_reader: Option<(ClientKey, usize)>,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -102,8 +97,6 @@ impl Gateway {
             nonces: Nonces::new([0; 32]),
             token_logins: TokenLogins::default(),
             stuck: StuckProducers::default(),
-            unsent_bytes: Arc::default(),
-            largest_reader: None,
             local_answers: VecDeque::new(),
         }
     }

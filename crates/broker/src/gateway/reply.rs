@@ -13,6 +13,7 @@ use protocol::wire::{DecodeError, EncodeError, UnknownTags};
 use super::Gateway;
 use super::flow::Slot;
 use crate::effect::{ConnId, Effect, Frame, Region};
+use crate::response_memory::Charge;
 
 /// Zwirn's tagged field in EnvelopeResponse. It holds the last metadata offset that the controller had applied, as an int64.
 const APPLIED_OFFSET_TAG: u32 = 0x5a57;
@@ -71,6 +72,16 @@ pub struct ReplyTo {
     pub correlation_id: i32,
 }
 
+impl Reply {
+    #[inline]
+    pub fn with_charge(mut self, charge: impl FnOnce(&Frame) -> Charge) -> Reply {
+        if let Reply::Send(frame) = &mut self {
+            frame.charge = charge(frame);
+        }
+        self
+    }
+}
+
 impl ReplyTo {
     /// Encodes a response that has no file regions.
     pub fn encode(&self, message: &impl Message) -> Result<Vec<u8>, EncodeError> {
@@ -99,7 +110,7 @@ impl ReplyTo {
         match encode_response(self.key, self.version, self.correlation_id, message) {
             Ok((bytes, splices)) => {
                 assert_eq!(splices.len(), regions.len(), "every external records field has its region");
-                Reply::Send(Frame { bytes, splices, regions })
+                Reply::Send(Frame { bytes, splices, regions, charge: Default::default() })
             }
             Err(error) => self.unencodable(error),
         }

@@ -87,7 +87,7 @@ fn serve(call: &Call<'_>, request: &FetchRequest<'_>, path: &mut DataPath<'_>) -
         replicas.note_follower(request, reader, &mut path.thread.agenda, &call.world);
         gateway.note_follower(call.cx.reply.to);
     }
-    let max_bytes = if is_follower { request.max_bytes } else { consumer_bytes_max(call, request, path) }.max(0);
+    let max_bytes = if is_follower { request.max_bytes } else { consumer_bytes_max(call, request, gateway) }.max(0);
     let wait = FetchWait {
         reply: call.cx.reply,
         source,
@@ -103,6 +103,7 @@ fn serve(call: &Call<'_>, request: &FetchRequest<'_>, path: &mut DataPath<'_>) -
         requester: call.cx.requester().filter(|_| !is_follower && !is_repair(call, request)),
         client: call.cx.client.clone(),
         loaded: Default::default(),
+        charge: Default::default(),
         rereads: 0,
     };
     let ready = replicas.begin_fetch(wait, &mut path.thread.agenda, &call.world);
@@ -118,15 +119,10 @@ fn throttle_new_connection(call: &Call<'_>, request: &FetchRequest<'_>, gateway:
     (throttle_time_ms > 0).then(|| call.respond(&response))
 }
 
-fn consumer_bytes_max(
-    call: &Call<'_>,
-    request: &FetchRequest<'_>,
-    DataPath { gateway, thread, .. }: &DataPath<'_>,
-) -> i32 {
+fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gateway) -> i32 {
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
-    let room = gateway.response_room(|| Some(call.cx.client_key()), &thread.responses, &call.world);
-    let room = i32::try_from(room).unwrap_or(i32::MAX);
-    request.max_bytes.min(quota).min(room).min(call.world.config.fetch_max_bytes)
+    let room = call.world.responses.room(|| call.cx.client_key(), call.world.config);
+    request.max_bytes.min(quota).min(i32::try_from(room).unwrap_or(i32::MAX)).min(call.world.config.fetch_max_bytes)
 }
 
 /// A consumer has asked for a session and got none.

@@ -27,9 +27,10 @@ pub(crate) fn respond(
 ) -> Reply {
     let by_follower = matches!(fetch.wait.reader, Reader::Follower { .. });
     if !by_follower {
-        // One append can end the waits of many consumers.
-        let client = || Some(fetch.wait.requester.as_ref()?.client_key());
-        fetch.wait.max_bytes = fetch.wait.max_bytes.min(gateway.response_room(client, &thread.responses, world));
+        // One append can end the waits of many consumers. The loaded records have their memory already.
+        let room = world.responses.room(|| fetch.wait.client_key(), world.config);
+        let loaded_bytes = u32::try_from(fetch.wait.charge.bytes()).unwrap_or(u32::MAX);
+        fetch.wait.max_bytes = fetch.wait.max_bytes.min(room.max(loaded_bytes));
     }
     let result = replicas.read(&mut fetch, &mut thread.agenda, world);
     let wait = &fetch.wait;
@@ -67,10 +68,11 @@ pub(crate) fn respond(
         }
     }
     let reply = wait.reply.respond_with_regions(&response, result.regions);
-    if !by_follower && let Reply::Send(frame) = &reply {
-        thread.responses.add(frame.memory(), world.now);
+    if by_follower {
+        reply
+    } else {
+        reply.with_charge(|frame| world.responses.charge(|| wait.client_key(), frame.memory()))
     }
-    reply
 }
 
 fn topic_response(name: String, topic_id: Uuid, first: PartitionData<'static>) -> FetchableTopicResponse<'static> {

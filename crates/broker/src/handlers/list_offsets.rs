@@ -121,7 +121,7 @@ fn begin_searches(call: &Call<'_>, body: &[u8], request: &ListOffsetsRequest<'_>
             1.. => i64::from(request.timeout_ms),
             _ => call.world.config.remote_list_offsets_request_timeout_ms,
         };
-        replicas.search_for(queries.into_iter().collect(), call.cx, body, timeout_ms, call.world.now);
+        replicas.search_for(queries.into_iter().collect(), call.cx, body, timeout_ms, &call.world);
     }
     has_any
 }

@@ -162,9 +162,7 @@ fn acquire_limits(request: &ShareFetchRequest<'_>) -> AcquireLimits {
 fn response_bytes_max(call: &Call<'_>, gateway: &Gateway) -> i32 {
     let windows = u64::from((call.world.config.quota_window_num - 1).max(1).unsigned_abs());
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref()) / windows).unwrap_or(i32::MAX);
-    let room = gateway.response_room(|| Some(call.cx.client_key()), &Default::default(), &call.world);
-    let room = i32::try_from(room).unwrap_or(i32::MAX);
-    quota.max(1).min(room).min(call.world.config.fetch_max_bytes.max(0))
+    quota.max(1).min(call.world.config.fetch_max_bytes.max(0))
 }
 
 pub(crate) fn share_acknowledge(
@@ -358,7 +356,7 @@ fn respond_to_fetch(
     use share_fetch_response::{
         AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
     };
-    let ShareResponse { route, error, lock_duration_ms, throttle_ms, acknowledgements, mut fetched } = response;
+    let ShareResponse { route, error, lock_duration_ms, throttle_ms, acknowledgements, mut fetched, charge } = response;
     let (mut hints, listener) = (LeaderHints::default(), gateway.listener_name(route.listener, world.config));
     let (mut partitions, mut regions, mut traffic) = (BTreeMap::new(), Vec::new(), Vec::new());
     let empty = |key: PartitionKey| PartitionData {
@@ -414,7 +412,7 @@ fn respond_to_fetch(
         node_endpoints: hints.0.into_values().map(endpoint).collect(),
         ..Default::default()
     };
-    route.reply.respond_with_regions(&response, regions)
+    route.reply.respond_with_regions(&response, regions).with_charge(|_| charge)
 }
 
 /// Returns the group whose records in flight the web page asks for, in a tagged field of DescribeCluster.

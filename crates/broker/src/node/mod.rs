@@ -17,6 +17,7 @@ macro_rules! world {
             broker: $node.registration.broker(),
             is_active_controller: $node.controller.is_active(),
             barrier: &$node.barrier,
+            responses: &$node.responses,
             now: $now,
         }
     };
@@ -29,7 +30,7 @@ macro_rules! call {
             cx: $cx,
             acls: $node.knows_acls($cx.kind).then_some(&$node.image),
             world: world!($node, $now),
-            cluster_id: &$node.cluster_id,
+            cluster_id: $node.registration.cluster_id(),
         }
     };
 }
@@ -72,7 +73,6 @@ mod work;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
 use locks::{Mutex, Padded, Queue};
 use metadata::config::NodeConfig;
@@ -89,7 +89,7 @@ use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
 use crate::forwarding::Forwarder;
 use crate::gateway::{ConnectionRights, Gateway, Reply};
 use crate::health::Health;
-use crate::limits::{ClientKey, Limit};
+use crate::limits::Limit;
 use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
@@ -103,6 +103,7 @@ use crate::registration::Registration;
 use crate::remote_logs::RemoteLogs;
 use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
+use crate::response_memory::ResponseMemory;
 use crate::share_partitions::SharePartitions;
 use crate::thread_state::ThreadState;
 use outbound::{Loopback, Pending};
@@ -126,10 +127,10 @@ pub struct Node {
     /// `file_config` with the dynamic settings applied.
     config: Arc<NodeConfig>,
     file_config: Arc<NodeConfig>,
-    cluster_id: String,
     image: MetadataImage,
     delta: MetadataDelta,
     barrier: MetadataBarrier,
+    responses: Arc<ResponseMemory>,
 
     gateway: Gateway,
     links: Mutex<Links<Pending>>,
@@ -171,7 +172,6 @@ impl Node {
     pub fn add_thread(&mut self) -> usize {
         let (thread, on_append) = (self.threads.len(), self.threads[0].0.get_mut().on_append);
         self.threads.push(Padded(Mutex::new(ThreadState { on_append, ..ThreadState::default() })));
-        self.threads.iter_mut().for_each(|state| state.0.get_mut().responses.other_threads = thread);
         thread
     }
 
@@ -278,18 +278,9 @@ impl Node {
         self.gateway.report_limit(Some(conn), "closed a connection", limit, now);
     }
 
-    /// The driver counts the memory of unsent responses here. Consumers get smaller responses while it is short.
-    pub fn unsent_bytes(&self) -> Arc<AtomicUsize> {
-        self.gateway.unsent_bytes.clone()
-    }
-
-    /// Reports the client that holds the most of [`Node::unsent_bytes`], and how much.
-    pub fn set_largest_reader(&mut self, reader: Option<(ClientKey, usize)>) {
-        self.gateway.largest_reader = reader;
-    }
-
-    pub fn largest_reader(&self) -> Option<(ClientKey, usize)> {
-        self.gateway.largest_reader
+    /// The driver charges the output that its sockets have not taken.
+    pub fn response_memory(&self) -> &Arc<ResponseMemory> {
+        &self.responses
     }
 
     /// Reports the thread time of the connection's last request, which began at `now`.

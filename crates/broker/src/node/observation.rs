@@ -45,7 +45,7 @@ impl Node {
         let budget = MemoryBudget::of(&self.config);
         let shares = [
             ("requests", self.gateway.waiting_request_bytes(), budget.requests()),
-            ("responses", self.gateway.unsent_bytes.load(std::sync::atomic::Ordering::Relaxed), budget.responses()),
+            ("responses", self.responses.total(), budget.responses()),
             ("coordinators", self.coordinators.memory_bytes(), budget.coordinators()),
             ("sessions", self.replicas.sessions().consumer_bytes(), budget.sessions()),
             ("share_sessions", self.shares.memory_bytes(), budget.share_partitions()),

@@ -181,7 +181,7 @@ impl Node {
     /// Returns true, because a step may have changed a log or a fetcher.
     pub(super) fn drive_mirrors(&mut self, now: Now) -> bool {
         use mirrors::{Outcome, Target};
-        for outcome in self.mirrors.drive(&self.cluster_id, &mut self.replicas, &world!(self, now)) {
+        for outcome in self.mirrors.drive(self.registration.cluster_id(), &mut self.replicas, &world!(self, now)) {
             match outcome {
                 Outcome::Ask(Target::Source(peer), request, slot) => {
                     let pending = (Pending::Mirrors(slot), SOURCE_TIMEOUT_MS);

@@ -78,6 +78,10 @@ impl Registration {
         }
     }
 
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
     /// `None` on a node that is only a controller.
     pub fn broker(&self) -> Option<BrokerState> {
         let of = |l: &Lifecycle| BrokerState { state: l.state, epoch: l.broker_epoch, heard_ms: l.heard_ms };

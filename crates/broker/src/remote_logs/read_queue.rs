@@ -151,11 +151,14 @@ impl ReadQueue {
         })
     }
 
-    /// Returns the next read of a client that `has_room`, and ends that client's turn. Searches pass the fetches while those are throttled.
-    pub fn take_next(&mut self, has_room: impl Fn(ClientKey) -> bool, is_throttled: bool) -> Option<Read> {
-        let may_begin = |read: &Read| !is_throttled || read.record_query().is_none();
+    /// Returns the first read that `may_begin` of the next client that `has_room`, and ends that client's turn.
+    pub fn take_next(
+        &mut self,
+        has_room: impl Fn(ClientKey) -> bool,
+        mut may_begin: impl FnMut(&Read) -> bool,
+    ) -> Option<Read> {
         let (client, at) = (self.clients.iter().filter(|(client, _)| has_room(*client)))
-            .find_map(|(client, queue)| Some((client, queue.iter().position(may_begin)?)))?;
+            .find_map(|(client, queue)| Some((client, queue.iter().position(&mut may_begin)?)))?;
         let read = self.clients.update(client, |queue| queue.remove(at))?;
         self.clients.end_turn(client);
         self.fetches -= usize::from(read.record_query().is_some());

@@ -13,7 +13,8 @@ use super::late_records::{LateRecords, answers};
 use super::read_queue::{HUNG_MS, RECORDS_WAIT_MS, Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
 use crate::limits::{ClientKey, MemoryBudget};
-use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
+use crate::replicas::{REMOTE_BYTES_MAX, RemoteQuery, RemoteRead, Replicas};
+use crate::response_memory::MEMORY_RETRY_MS;
 use crate::world::World;
 
 /// A failed read for dead letters takes at least this long.
@@ -44,6 +45,8 @@ pub(super) struct Reads {
     expiry_ms: i64,
     quota: FetchQuota,
     throttled_until_ms: Option<i64>,
+    /// A read waits for its client's memory, and is tried again at this time.
+    retry_ms: Option<i64>,
 }
 
 impl Reads {
@@ -59,6 +62,7 @@ impl Reads {
             expiry_ms: i64::MAX,
             quota: FetchQuota::new(config),
             throttled_until_ms: None,
+            retry_ms: None,
         }
     }
 
@@ -67,7 +71,8 @@ impl Reads {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.expiry_ms.min(self.throttled_until_ms.unwrap_or(i64::MAX)).min(self.late.next_deadline())
+        let timers = self.throttled_until_ms.into_iter().chain(self.retry_ms);
+        timers.fold(self.expiry_ms.min(self.late.next_deadline()), i64::min)
     }
 
     /// [`Reads::poll`] has to follow.
@@ -136,7 +141,7 @@ impl Reads {
         hung.count() >= world.config.remote_log_reader_threads as usize || own.count() >= client_jobs_max(world.config)
     }
 
-    fn take_next(&mut self, world: &World<'_>) -> Option<Read> {
+    fn take_next(&mut self, replicas: &Replicas, world: &World<'_>) -> Option<Read> {
         let jobs_max = client_jobs_max(world.config);
         if self.waiting.fetches() > 0 && self.throttled_until_ms.is_none() {
             // A job that hangs must not hold a small quota for ever.
@@ -146,7 +151,18 @@ impl Reads {
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
-        self.waiting.take_next(has_room, self.throttled_until_ms.is_some())
+        let may_begin = |read: &Read| match read.record_query() {
+            None => true,
+            Some(_) if self.throttled_until_ms.is_some() => false,
+            // A fetch that has records goes without further ones, so that it frees its memory.
+            Some(_) if replicas.remote_bytes_of(&read.request) > 0 => true,
+            Some(_) if world.responses.is_used_up(read.request.client, world.config) => {
+                self.retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS);
+                false
+            }
+            Some(_) => true,
+        };
+        self.waiting.take_next(has_room, may_begin)
     }
 
     /// Begins the reads that have a reader, and answers those whose time is up.
@@ -159,11 +175,12 @@ impl Reads {
     ) {
         let now_ms = world.now.mono_ms;
         self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
+        self.retry_ms = None;
         for read in std::mem::take(&mut self.arrived) {
             self.admit(read, partitions, replicas, world);
         }
         while self.has_free_reader(world.config)
-            && let Some(read) = self.take_next(world)
+            && let Some(read) = self.take_next(replicas, world)
         {
             self.begin(read, partitions, replicas, world, outcomes);
         }
@@ -184,7 +201,7 @@ impl Reads {
         let key = read.request.key;
         // Records are read even if their fetch is over, because the next one may not wait for them either.
         let is_wanted = (read.shared_query().is_some() || read.is_awaited(replicas))
-            && replicas.has_room_for_remote_read(&read.request);
+            && fit_into_memory(&mut read.request, replicas, world);
         let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key)).filter(|_| is_wanted) else {
             let result = if is_wanted { Err(ErrorCode::KafkaStorageError) } else { Ok(ReadAnswer::Nothing) };
             return read.answer(result, replicas, world);
@@ -317,6 +334,18 @@ impl Reads {
 /// A client leaves a fifth of the readers to the others, because one read can take seconds.
 fn client_jobs_max(config: &NodeConfig) -> usize {
     (config.remote_log_reader_threads as usize * 4 / 5).max(1)
+}
+
+/// Shrinks a client's read of records, so that all readers together fit into its memory. Returns false if its fetch has enough.
+fn fit_into_memory(read: &mut RemoteRead, replicas: &Replicas, world: &World<'_>) -> bool {
+    let (client, loaded_bytes) = (read.client, replicas.remote_bytes_of(read));
+    let mut room = REMOTE_BYTES_MAX;
+    if let (RemoteQuery::Records { query, .. }, false) = (&mut read.query, client.is_internal()) {
+        let readers = world.config.remote_log_reader_threads as usize;
+        query.bytes_max = query.bytes_max.min(world.responses.part_of_free(|| client, readers, world.config));
+        room = room.min(world.responses.room(|| client, world.config));
+    }
+    loaded_bytes < u64::from(room) && (loaded_bytes == 0 || !world.responses.is_used_up(client, world.config))
 }
 
 fn deliver(mut read: Read, query: &RecordQuery, records: RemoteRecords, replicas: &mut Replicas, world: &World<'_>) {

@@ -95,6 +95,7 @@ impl Replicas {
         self.planner().expire_fetches(agenda, world);
         self.outcomes.append(&mut agenda.outcomes);
         self.check_cold_fetches(world);
+        self.reads.retry(&self.table, world, &mut self.outcomes);
     }
 
     /// Describes a request or a follower that waits although its condition is met. Call it after a turn.
@@ -184,7 +185,7 @@ impl Replicas {
             false => world.now.mono_ms + STALLED_READ_MS,
         };
         let (id, _) = self.planner().park(wait, 0, Some(check_ms));
-        self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
+        self.reads.read_for_fetch(id, reads, client, &self.table, world, &mut self.outcomes);
     }
 
     /// The workers of one directory have read the records of a waiting fetch.
@@ -195,6 +196,7 @@ impl Replicas {
             Ok(_) => None,
             Err(code) => Some((key, Err(code))),
         }));
+        wait.count_loaded(world);
         if !is_last {
             return;
         }

@@ -71,7 +71,7 @@ use upkeep::scrub::ScrubStep;
 pub(crate) use agenda::{Agenda, reuse};
 pub(crate) use dirs::Directories;
 pub(crate) use fetch::cold_reads::{ReadOwner, ReadResults, Reader, RemoteRead};
-pub(crate) use fetch::fetch_plan::ReadyFetch;
+pub(crate) use fetch::fetch_plan::{REMOTE_BYTES_MAX, ReadyFetch};
 pub(crate) use fetch::read_queue::{ReadQuery, RemoteQuery};
 pub(crate) use fetch::reading::PartitionRead;
 pub(crate) use fetch::sessions::{FetchSource, Sessions};
@@ -448,7 +448,7 @@ impl Replicas {
 
     pub fn next_deadline(&self) -> i64 {
         let mut at = self.dirs.next_retry_ms().min(self.purgatory.next_deadline());
-        at = at.min(self.upkeep.next_flush_ms());
+        at = at.min(self.upkeep.next_flush_ms()).min(self.reads.next_deadline());
         if self.service.is_published() {
             at = at.min(self.upkeep.next_deadline()).min(self.dirs.space().next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());

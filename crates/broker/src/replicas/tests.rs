@@ -30,8 +30,17 @@ pub(super) fn config(more: &str) -> NodeConfig {
 }
 
 pub(super) fn world<'a>(image: &'a MetadataImage, config: &'a NodeConfig, ms: i64) -> World<'a> {
-    let barrier = Box::leak(Box::default());
-    World { image, offset: Offset(0), config, broker: None, is_active_controller: false, barrier, now: at(ms) }
+    let (barrier, responses) = (Box::leak(Box::default()), Box::leak(Box::default()));
+    World {
+        image,
+        offset: Offset(0),
+        config,
+        broker: None,
+        is_active_controller: false,
+        barrier,
+        responses,
+        now: at(ms),
+    }
 }
 
 /// Returns one partition for each ISR. Broker 1 leads them.

@@ -338,7 +338,8 @@ impl SharePartitions {
             return attempt;
         }
         sort_by_turn(&mut ready, self.session(&fetch.session).and_then(|it| it.was_isolated), id);
-        let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
+        let client = || self.client_of(fetch.session.group, &fetch.session.member);
+        let max_bytes = fetch.max_bytes.min(world.responses.room(client, world.config));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
         self.visits += self.session_count / 8;
@@ -388,7 +389,6 @@ impl SharePartitions {
                 Err(code) => (fetch.partitions[*index].result, attempt) = (Some(Err(code)), Attempt::Done),
             }
         }
-        self.responses.add((max_bytes - bytes_left) as usize, world.now);
         attempt
     }
 

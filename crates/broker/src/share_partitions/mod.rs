@@ -32,7 +32,7 @@ use replication::Isolation;
 
 use self::due::DuePartitions;
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, TurnResponses};
+use crate::limits::ClientKey;
 use crate::replicas::{ReadOwner, ReadQuery, ReadResults, Reader, Replicas};
 use crate::status::ShareStatus;
 use crate::world::World;
@@ -96,7 +96,6 @@ pub(crate) struct SharePartitions {
     planted: PlantedSharePartitionFaults,
     /// The last id of a group, a request, a generation, a turn or an operation.
     last_id: u64,
-    responses: TurnResponses,
     group_ids: BTreeMap<Arc<str>, GroupId>,
     groups: BTreeMap<GroupId, Group>,
     session_count: usize,
@@ -277,7 +276,7 @@ impl SharePartitions {
     ) -> u64 {
         let (id, owner) =
             (self.begin_operation(key, kind), ReadOwner::SharePartition(self.partitions[&key].generation));
-        replicas.read_in_turn(key.0, query, Reader::SharePartition(id), client, owner, world.now);
+        replicas.read_in_turn(key.0, query, Reader::SharePartition(id), client, owner, world);
         id
     }
 

@@ -12,6 +12,7 @@ use super::ResponseRoute;
 use crate::effect::{ConnId, DeadLetterEncoding};
 use crate::limits::ClientKey;
 use crate::limits::Limit;
+use crate::response_memory::Charge;
 
 pub(crate) enum Outcome {
     Respond(ShareResponse),
@@ -56,6 +57,8 @@ pub(crate) struct ShareResponse {
     pub throttle_ms: i64,
     pub acknowledgements: Vec<(PartitionKey, Result<(), AcknowledgeError>)>,
     pub fetched: Vec<(PartitionKey, Result<Option<Delivery>, ErrorCode>)>,
+    /// This counts the fetched records that the response will have in memory.
+    pub charge: Charge,
 }
 
 /// The records that a fetch has acquired in one partition.

@@ -81,7 +81,7 @@ impl SharePartitions {
         if let Some(conn) = route.reply.to.conn() {
             self.connections.entry(conn).or_default().request = Some(id);
         }
-        let (acknowledgements, fetched) = Default::default();
+        let (acknowledgements, fetched, charge) = Default::default();
         let response = ShareResponse {
             route,
             error: ErrorCode::None,
@@ -89,6 +89,7 @@ impl SharePartitions {
             throttle_ms: 0,
             acknowledgements,
             fetched,
+            charge,
         };
         let request =
             Request { response, acknowledged: Vec::new(), writes_left: 0, fetch: None, deadline_ms, timer_ms: None };
@@ -166,7 +167,11 @@ impl SharePartitions {
             // A client that gets a throttle time sends nothing for that long, not even acknowledgements.
             let pause_until_ms = throttled_until_ms.filter(|_| !self.holds_records(&fetch.session));
             request.response.throttle_ms = pause_until_ms.map_or(0, |until_ms| until_ms - world.now.mono_ms);
+            let client = self.client_of(fetch.session.group, &fetch.session.member);
             request.response.fetched = self.finish_fetch(id, fetch);
+            let deliveries = request.response.fetched.iter().filter_map(|(_, result)| result.as_ref().ok()?.as_ref());
+            let bytes = deliveries.map(|delivery| delivery.records.memory()).sum();
+            request.response.charge = world.responses.charge(|| client, bytes);
         }
         let results = request.acknowledged.iter().zip(&request.response.acknowledgements);
         for (counts, _) in results.filter(|(_, (_, result))| result.is_ok()) {

@@ -132,3 +132,33 @@ fn a_failed_read_is_not_repeated_for_each_fetch() {
     let pauses = (cluster.now.mono_ms - begun_ms) as u64 / 500;
     assert!(cluster.tiering(leader).traffic.fetches.errors <= pauses + 1 && pauses < 10, "{pauses}");
 }
+
+/// The disks of this cluster return their records in memory, as a file system does that cannot report what it has cached.
+#[test]
+fn records_are_not_loaded_for_a_client_that_has_used_up_the_memory_for_responses() {
+    let (mut cluster, remote) = tiered_with("zwirn.memory.max.bytes=268435456", 3, &[]);
+    let leader = cluster.leader(remote);
+    let local = cluster.create_topic_on(&[leader], "local");
+    cluster.produce_somewhere(PartitionKey::new(local, 0), &"x".repeat(50_000));
+    cluster.run(30_000);
+    let memory = cluster.node(leader).expect("runs").response_memory().clone();
+    let anonymous = security::Principal::anonymous();
+    let [own, other] = [1, 2].map(|host| broker::ClientKey::of(Some(&anonymous), [127, 0, 0, host].into()));
+    for topic in [remote, local] {
+        let waits = [other, own].map(|holder| {
+            let (mut unread, conn) = (broker::Charge::default(), cluster.connect(leader, 0));
+            unread.set(&memory, holder, 40 << 20);
+            let frame = encode_request(ApiKey::Fetch, 17, 0, None, &fetch_request(topic, 0)).expect("encodes");
+            cluster.send_frame(leader, conn, frame[4..].to_vec());
+            cluster.run(2_000);
+            let has_waited = cluster.answers.get(&conn).is_none_or(|answers| answers.is_empty());
+            drop(unread);
+            cluster.run(50);
+            let bytes = cluster.answers.get_mut(&conn).and_then(|answers| answers.pop_front()).expect("a response");
+            let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+            assert!(response.responses[0].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty()));
+            has_waited
+        });
+        assert_eq!((waits, memory.total()), ([false, true], 0));
+    }
+}

@@ -20,8 +20,6 @@ use crate::{clock, platform};
 
 /// The node gets this much time in each turn to drop what waits on clients' closed connections. A client can close thousands at once.
 pub const CLOSE_TIME: Duration = Duration::from_millis(4);
-/// A response of this size counts as unsent while it is in another thread's mailbox, so that further fetches get smaller ones.
-const COUNTED_RESPONSE_BYTES: usize = 64 << 10;
 
 pub struct Context {
     /// The number of this loop's thread.
@@ -92,14 +90,11 @@ impl Context {
                 Effect::Respond { conn, frame, asked } => {
                     asked.into_iter().for_each(|asked| self.metrics.answered(asked, now_ms));
                     let token = Token(conn.0 as usize);
-                    let owner = shared.owner(token);
-                    let is_counted = owner != self.thread && frame.memory() >= COUNTED_RESPONSE_BYTES;
-                    let counted_bytes = if is_counted { self.channels.unsent.on_posted(frame.memory()) } else { 0 };
-                    (owner, ThreadMessage::Send { token, frame, counted_bytes })
+                    (shared.owner(token), ThreadMessage::Send { token, frame })
                 }
                 Effect::Send { link, frame } => {
                     let Some(&token) = shared.links.get(&link) else { continue };
-                    (shared.owner(token), ThreadMessage::Send { token, frame, counted_bytes: 0 })
+                    (shared.owner(token), ThreadMessage::Send { token, frame })
                 }
                 Effect::Close { conn, reason } => {
                     self.metrics.refused += u64::from(reason == broker::OVER_LIMIT);
@@ -113,7 +108,7 @@ impl Context {
             };
             match message {
                 message if thread != self.thread => shared.post_to(thread, message),
-                ThreadMessage::Send { token, frame, .. } if self.inbox.is_empty() => self.channels.send(token, frame),
+                ThreadMessage::Send { token, frame } if self.inbox.is_empty() => self.channels.send(token, frame),
                 message => self.inbox.push_back(message),
             }
         }

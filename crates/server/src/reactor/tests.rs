@@ -1,9 +1,10 @@
 //! Two event loops serve a real node over loopback sockets. The test's thread steps both, so it decides their interleaving.
 
+mod response_memory;
+
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use broker::{ConnId, Frame, LinkId, Output};
@@ -361,113 +362,6 @@ fn closes_beyond_their_share_of_a_turn_reach_the_node_in_the_next_one() {
     assert!(second.cx.node.may_read(conn) && second.timeout().is_zero());
     second.handle_events(POLL);
     assert!(!second.cx.node.may_read(conn));
-}
-
-#[test]
-fn a_large_response_counts_as_unsent_in_a_mailbox() {
-    let mut fixture = Fixture::start("");
-    let (mut client, token) = fixture.connect(SECOND);
-    let frame = Frame { bytes: framed(&vec![0; 100_000]), ..Frame::default() };
-    fixture.emit(FIRST, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
-    let unsent = fixture.on(FIRST).cx.node.unsent_bytes();
-    assert!(unsent.load(Relaxed) >= 100_000);
-    // The response follows its connection to the other loop.
-    fixture.hand_over(token, SECOND);
-    fixture.expect_responses(&mut client, &[0]);
-    assert_eq!(unsent.load(Relaxed), 0);
-}
-
-#[test]
-fn a_crowd_of_responses_leaves_in_several_turns_while_memory_allows() {
-    const CLIENTS: usize = 200;
-    let [relaxed, urgent] = [4096_u64, 256].map(|budget_mib| {
-        let settings = format!("socket.send.buffer.bytes=262144\nzwirn.memory.max.bytes={}", budget_mib << 20);
-        let mut fixture = Fixture::start(&settings);
-        let mut clients = Vec::from_iter((0..CLIENTS).map(|_| fixture.connect(SECOND)));
-        for (_, token) in &clients {
-            let frame = Frame { bytes: framed(&vec![0; 150_000]), ..Frame::default() };
-            fixture.emit(SECOND, Effect::Respond { conn: ConnId(token.0 as u64), frame, asked: None });
-        }
-        let second = fixture.on(SECOND);
-        second.handle_events(POLL);
-        let writes = second.cx.channels.iter().filter(|(_, channel)| channel.work > 0).count();
-        clients.iter_mut().for_each(|(client, _)| fixture.expect_responses(client, &[0]));
-        writes
-    });
-    assert!(relaxed < CLIENTS && relaxed < urgent, "one turn has written to {relaxed} and {urgent} connections");
-}
-
-#[test]
-fn the_client_with_the_most_output_loses_connections() {
-    let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
-    let clients = Vec::from_iter((0..6).map(|_| fixture.connect(SECOND)));
-    let (_third, small) = fixture.connect(SECOND);
-    let second = fixture.on(SECOND);
-    for (at, (_, token)) in clients.iter().enumerate() {
-        // The first client has the two largest responses, and the second has more in all.
-        let (host, mib) = if at < 2 { (1, 9) } else { (2, 8) };
-        second.cx.channels.get_mut(*token).unwrap().client = broker::ClientKey::of(None, [10, 0, 0, host].into());
-        second.cx.channels.send(*token, Frame { bytes: vec![0; mib << 20], ..Frame::default() });
-    }
-    // A third client has stalled with next to nothing.
-    second.cx.channels.send(small, Frame { bytes: vec![0; 100], ..Frame::default() });
-    let stalled = second.cx.channels.get_mut(small).unwrap();
-    (stalled.write_blocked, stalled.last_written_ms) = (true, -10_000);
-    second.finish_turn();
-    let is_open = Vec::from_iter(clients.iter().map(|(_, token)| second.cx.channels.get(*token).is_some()));
-    assert_eq!(is_open, [true, true, false, false, true, true]);
-    assert!(second.cx.channels.get(small).is_some());
-}
-
-#[test]
-fn small_readers_stay_connected_beside_a_large_one_on_another_loop() {
-    let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
-    let (_large, large) = fixture.connect(FIRST);
-    let small = Vec::from_iter((0..7).map(|_| fixture.connect(SECOND)));
-    let first = fixture.on(FIRST);
-    first.cx.channels.send(large, Frame { bytes: vec![0; 30 << 20], ..Frame::default() });
-    first.housekeeping();
-    (first.housekeeping_ms, first.is_balance_due) = (i64::MAX, false);
-    first.finish_turn();
-    let second = fixture.on(SECOND);
-    for (host, (_, token)) in (1..).zip(&small) {
-        let channel = second.cx.channels.get_mut(*token).unwrap();
-        (channel.client, channel.write_blocked) = (broker::ClientKey::of(None, [10, 0, 0, host].into()), true);
-        second.cx.channels.send(*token, Frame { bytes: vec![0; 4 << 20], ..Frame::default() });
-    }
-    second.finish_turn();
-    assert_eq!(second.cx.channels.iter().count(), small.len());
-}
-
-#[test]
-fn a_client_that_does_not_read_shrinks_only_its_own_fetches() {
-    let mut fixture = Fixture::start("zwirn.memory.max.bytes=268435456");
-    let (mut client, consumer) = fixture.connect(FIRST);
-    let value = "x".repeat(50_000);
-    fixture.submit(FIRST, &mut client, &create_topic(1));
-    for id in 2..6 {
-        fixture.expect_responses(&mut client, &Vec::from_iter(1..id));
-        fixture.submit(FIRST, &mut client, &produce(id, -1, &value));
-    }
-    fixture.expect_responses(&mut client, &[1, 2, 3, 4, 5]);
-    let (_idle, token) = fixture.connect(SECOND);
-    let second = &mut fixture.on(SECOND).cx.channels;
-    second.send(token, Frame { bytes: framed(&vec![0; 24 << 20]), ..Frame::default() });
-    fixture.run_until(BOTH, |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().write_blocked);
-    let own = fixture.on(FIRST).cx.channels.get(consumer).unwrap().client;
-    let batches = [own, broker::ClientKey::default()].map(|reader| {
-        fixture.on(SECOND).cx.channels.get_mut(token).unwrap().client = reader;
-        for thread in [SECOND, FIRST] {
-            let reactor = fixture.on(thread);
-            reactor.housekeeping();
-            (reactor.housekeeping_ms, reactor.is_balance_due) = (i64::MAX, false);
-        }
-        client.received.clear();
-        fixture.submit(FIRST, &mut client, &fetch(6, 1));
-        fixture.expect_responses(&mut client, &[6]);
-        client.received.len() / value.len()
-    });
-    assert_eq!(batches, [1, 4]);
 }
 
 #[test]

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use storage::{ColdRead, ReadAnswer};
+use storage::{COPY_BYTES_MAX, ColdRead, ReadAnswer};
 
-use super::fetch_plan::REMOTE_BYTES_MAX;
 use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, RemoteQuery, Turn};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::lifecycle::future_replicas::CopyId;
 use crate::replicas::{Outcome, ReplicaTable, Task, World};
+use crate::response_memory::MEMORY_RETRY_MS;
 
 /// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
 /// Otherwise a slow disk's reads would always be given up.
@@ -122,6 +122,8 @@ pub(in crate::replicas) struct ColdReads {
     index_bytes: usize,
     /// Reads have waited for remote storage since this time, and none has brought records.
     remote_pending_ms: Option<i64>,
+    /// Steps wait for their clients' memory, and are tried again at this time.
+    retry_ms: Option<i64>,
 }
 
 impl ColdReads {
@@ -170,16 +172,17 @@ impl ColdReads {
         queries: ReadQueries,
         client: Option<ClientKey>,
         table: &ReplicaTable,
-        now: Now,
+        world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
+        let now = world.now;
         if let Some(client) = client {
             return self.queue_reads(
                 queries,
                 Continuation::Fetch(id),
                 ReadClient { client, owner: Some(ReadOwner::Fetch(id)) },
                 table,
-                now,
+                world,
                 outcomes,
             );
         }
@@ -195,14 +198,14 @@ impl ColdReads {
         then: Continuation,
         ReadClient { client, owner }: ReadClient,
         table: &ReplicaTable,
-        now: Now,
+        world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
         let (operation, parts) =
-            self.begin_operation(table, queries, then, Some(ReadClient { client, owner }), now, outcomes);
+            self.begin_operation(table, queries, then, Some(ReadClient { client, owner }), world.now, outcomes);
         for (dir, queries) in parts {
             self.queues.entry(dir).or_default().add(client, operation, queries);
-            self.begin_steps(dir, table, now, outcomes);
+            self.begin_steps(dir, table, world, outcomes);
         }
     }
 
@@ -268,8 +271,8 @@ impl ColdReads {
         owner.is_none_or(|owner| self.by_owner.contains(&(owner, read.operation)))
     }
 
-    pub fn has_room_for(&self, read: &RemoteRead) -> bool {
-        self.operations.get(&read.operation).is_none_or(|operation| operation.remote_bytes < REMOTE_BYTES_MAX.into())
+    pub fn remote_bytes_of(&self, read: &RemoteRead) -> u64 {
+        self.operations.get(&read.operation).map_or(0, |operation| operation.remote_bytes)
     }
 
     pub fn add_remote_result(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>) -> Option<Completion> {
@@ -316,12 +319,28 @@ impl ColdReads {
         outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
     }
 
-    fn begin_steps(&mut self, dir: usize, table: &ReplicaTable, now: Now, outcomes: &mut Vec<Outcome>) {
+    fn begin_steps(&mut self, dir: usize, table: &ReplicaTable, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
+        let lacks_memory = |client| world.responses.is_used_up(client, world.config);
         while let Some(ReadStep { turn, operation, queries, has_more }) =
-            self.queues.entry(dir).or_default().begin_step()
+            self.queues.entry(dir).or_default().begin_step(lacks_memory)
         {
             self.operations.entry(operation).and_modify(|of| of.parts_left += usize::from(has_more));
-            self.begin_part(dir, operation, prepare_reads(queries, table), Some(turn), now, outcomes);
+            self.begin_part(dir, operation, prepare_reads(queries, table), Some(turn), world.now, outcomes);
+        }
+        if self.queues[&dir].may_wait_for_memory() {
+            self.retry_ms.get_or_insert(world.now.mono_ms + MEMORY_RETRY_MS);
+        }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.retry_ms.unwrap_or(i64::MAX)
+    }
+
+    pub fn retry(&mut self, table: &ReplicaTable, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
+        if self.retry_ms.take_if(|at_ms| *at_ms <= world.now.mono_ms).is_some() {
+            for dir in Vec::from_iter(self.queues.keys().copied()) {
+                self.begin_steps(dir, table, world, outcomes);
+            }
         }
     }
 
@@ -361,8 +380,9 @@ impl ColdReads {
     ) -> Option<Completion> {
         // The next steps find the indexes that this one has loaded.
         if let Some(turn) = part.turn {
-            self.queues.entry(part.dir).or_default().end_step(turn);
-            self.begin_steps(part.dir, table, world.now, outcomes);
+            let is_kept = |result: &_| matches!(result, Ok(ReadAnswer::Records(it)) if it.plan.memory() > COPY_BYTES_MAX as usize);
+            self.queues.entry(part.dir).or_default().end_step(turn, results.values().any(is_kept));
+            self.begin_steps(part.dir, table, world, outcomes);
         }
         self.end_part_of(part.operation, results)
     }

@@ -22,7 +22,7 @@ const REREADS_MAX: u8 = 3;
 /// A cold read counts as this much if its partition has too many small segments to count them. It returns only one of them.
 const SMALL_SEGMENTS_BYTES: u64 = 1 << 20;
 /// Records from remote storage wait in memory for their response, so one fetch reads at most this much of them.
-pub(super) const REMOTE_BYTES_MAX: u32 = 16 << 20;
+pub(crate) const REMOTE_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::replicas) enum Action {
@@ -301,6 +301,7 @@ impl FetchPlanner<'_> {
             (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
             records.aborted = Vec::new();
         }
+        wait.count_loaded(world);
         self.park(wait, plan.changes, None);
         None
     }

@@ -100,12 +100,12 @@ impl Replicas {
         cx: &Context,
         body: &[u8],
         timeout_ms: i64,
-        now: Now,
+        world: &World<'_>,
     ) {
         let reader = cold_reads::Reader::Offsets { cx: cx.clone(), body: body.to_vec() };
         let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
         let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
-        self.queue_reads(queries, reader, client, timeout_ms, now);
+        self.queue_reads(queries, reader, client, timeout_ms, world);
     }
 
     /// A search of a tiered log waits `timeout_ms` for remote storage.
@@ -115,7 +115,7 @@ impl Replicas {
         reader: cold_reads::Reader,
         client: ReadClient,
         timeout_ms: i64,
-        now: Now,
+        world: &World<'_>,
     ) {
         let remote = Vec::from_iter(queries.iter().filter_map(|(key, query)| match query {
             ReadQuery::Search(timestamp) if self.table.log(*key)?.config().is_tiered => Some((*key, *timestamp)),
@@ -125,7 +125,7 @@ impl Replicas {
             true => Continuation::Other(reader),
             false => Continuation::RemoteSearch(reader, RemoteSearch { queries: remote, client, timeout_ms }),
         };
-        self.reads.queue_reads(queries, then, client, &self.table, now, &mut self.outcomes);
+        self.reads.queue_reads(queries, then, client, &self.table, world, &mut self.outcomes);
     }
 
     /// Reads one partition in a client's turn. [`Outcome::Read`] follows, without a result if the read is canceled.
@@ -136,9 +136,15 @@ impl Replicas {
         reader: cold_reads::Reader,
         client: ClientKey,
         owner: ReadOwner,
-        now: Now,
+        world: &World<'_>,
     ) {
-        self.queue_reads(vec![(key, query)], reader, ReadClient { client, owner: Some(owner) }, REMOTE_SEARCH_MS, now);
+        self.queue_reads(
+            vec![(key, query)],
+            reader,
+            ReadClient { client, owner: Some(owner) },
+            REMOTE_SEARCH_MS,
+            world,
+        );
     }
 
     pub fn cancel_reads(&mut self, owner: ReadOwner) {
@@ -157,8 +163,9 @@ impl Replicas {
         self.reads.awaits(read)
     }
 
-    pub fn has_room_for_remote_read(&self, read: &RemoteRead) -> bool {
-        self.reads.has_room_for(read)
+    /// The bytes that the read's operation has got from remote storage so far.
+    pub fn remote_bytes_of(&self, read: &RemoteRead) -> u64 {
+        self.reads.remote_bytes_of(read)
     }
 
     pub fn on_remote_read(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>, world: &World<'_>) {

@@ -89,6 +89,8 @@ pub(in crate::replicas) struct ReadQueue {
     searches: ClientQueues<u64>,
     canceled: usize,
     running: Vec<Turn>,
+    /// A step has returned its records in memory, because the file system cannot report what it has cached.
+    keeps_records: bool,
 }
 
 impl ReadQueue {
@@ -103,12 +105,15 @@ impl ReadQueue {
     }
 
     /// The kind of work that has fewer readers goes first, and within it the client that has the fewest.
-    fn next_turn(&self) -> Option<Turn> {
+    fn next_turn(&self, lacks_memory: impl Fn(ClientKey) -> bool) -> Option<Turn> {
         let searches = self.running.iter().filter(|turn| turn.is_search).count();
         let readers_of = |turn: &Turn| self.running.iter().filter(|other| other.client == turn.client).count();
         let may_begin = |turn: &Turn| {
             readers_of(turn) < CLIENT_RUNNING_MAX
-                && !(turn.is_search && (searches >= SEARCHES_MAX || self.running.contains(turn)))
+                && match turn.is_search {
+                    true => searches < SEARCHES_MAX && !self.running.contains(turn),
+                    false => !(self.keeps_records && lacks_memory(turn.client)),
+                }
         };
         let first = |is_search: bool| {
             let queues = if is_search { &self.searches } else { &self.reads };
@@ -118,9 +123,9 @@ impl ReadQueue {
         first(prefers_search).or_else(|| first(!prefers_search))
     }
 
-    pub fn begin_step(&mut self) -> Option<ReadStep> {
+    pub fn begin_step(&mut self, lacks_memory: impl Fn(ClientKey) -> bool) -> Option<ReadStep> {
         while self.running.len() < RUNNING_MAX {
-            let turn = self.next_turn()?;
+            let turn = self.next_turn(&lacks_memory)?;
             let is_alone = self.running.is_empty() && self.searches.iter().chain(self.reads.iter()).count() == 1;
             let operation = self.queues(turn.is_search).update(turn.client, VecDeque::pop_front)?;
             let Some(mut rest) = self.waiting.remove(&operation) else {
@@ -143,7 +148,12 @@ impl ReadQueue {
         None
     }
 
-    pub fn end_step(&mut self, turn: Turn) {
+    pub fn may_wait_for_memory(&self) -> bool {
+        self.keeps_records && self.running.len() < CLIENT_RUNNING_MAX && self.reads.first().is_some()
+    }
+
+    pub fn end_step(&mut self, turn: Turn, has_kept_records: bool) {
+        self.keeps_records |= has_kept_records && !turn.client.is_internal();
         let at = self.running.iter().position(|other| *other == turn).expect("the step was running");
         self.running.remove(at);
     }
@@ -196,14 +206,14 @@ mod tests {
         for (operation, host) in (0..).zip([1, 1, 1, 2, 3]) {
             queue.add(client(host), operation, search(30));
         }
-        let mut running: VecDeque<ReadStep> = std::iter::from_fn(|| queue.begin_step()).collect();
+        let mut running: VecDeque<ReadStep> = std::iter::from_fn(|| queue.begin_step(|_| false)).collect();
         assert_eq!(running.len(), SEARCHES_MAX);
         let mut steps = BTreeMap::<ClientKey, usize>::new();
         for _ in 0..30 {
             let step = running.pop_front().expect("two are running");
             *steps.entry(step.turn.client).or_default() += step.queries.len();
-            queue.end_step(step.turn);
-            running.extend(queue.begin_step());
+            queue.end_step(step.turn, false);
+            running.extend(queue.begin_step(|_| false));
         }
         assert_eq!(steps.into_values().collect::<Vec<_>>(), [10; 3]);
     }
@@ -212,18 +222,18 @@ mod tests {
     fn a_busy_client_leaves_a_reader_to_others_and_its_canceled_reads_never_begin() {
         let mut queue = ReadQueue::default();
         (0..100).for_each(|operation| queue.add(client(1), operation, fetch()));
-        let running: Vec<ReadStep> = std::iter::from_fn(|| queue.begin_step()).collect();
+        let running: Vec<ReadStep> = std::iter::from_fn(|| queue.begin_step(|_| false)).collect();
         assert_eq!(running.len(), CLIENT_RUNNING_MAX);
         queue.add(client(2), 100, fetch());
         queue.add(client(3), 101, search(1));
         let mut next_after = |ended: Option<Turn>| {
-            ended.into_iter().for_each(|turn| queue.end_step(turn));
-            queue.begin_step().map(|step| step.operation)
+            ended.into_iter().for_each(|turn| queue.end_step(turn, false));
+            queue.begin_step(|_| false).map(|step| step.operation)
         };
         assert_eq!([None, None, Some(running[0].turn)].map(&mut next_after), [Some(101), None, Some(100)]);
         assert_eq!((0..99).filter(|operation| queue.cancel(*operation)).count(), 97);
-        queue.end_step(running[1].turn);
-        assert_eq!(queue.begin_step().map(|step| step.operation), Some(99));
+        queue.end_step(running[1].turn, false);
+        assert_eq!(queue.begin_step(|_| false).map(|step| step.operation), Some(99));
         assert!(queue.reads.first().is_none() && queue.canceled == 0);
     }
 }

@@ -19,6 +19,7 @@ use crate::fair_queue::FairQueue;
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::limits::ClientKey;
 use crate::replicas::FetchSource;
+use crate::response_memory::Charge;
 use crate::world::World;
 
 pub(crate) struct FetchWait {
@@ -43,11 +44,25 @@ pub(crate) struct FetchWait {
     pub client: Option<Arc<QuotaClient>>,
     /// The results of workers' reads for this fetch.
     pub loaded: BTreeMap<PartitionKey, Result<LoadedRecords, ErrorCode>>,
+    /// This counts the bytes of `loaded` against the client.
+    pub charge: Charge,
     /// The number of reads that were repeated because the log had changed meanwhile.
     pub rereads: u8,
 }
 
 impl FetchWait {
+    /// Brokers have the default key.
+    pub fn client_key(&self) -> ClientKey {
+        self.requester.as_ref().map(Requester::client_key).unwrap_or_default()
+    }
+
+    /// Call this after each change of `loaded`.
+    pub fn count_loaded(&mut self, world: &World<'_>) {
+        let Some(client) = self.requester.as_ref().map(Requester::client_key) else { return };
+        let bytes = self.loaded.values().flatten().map(|records| records.plan.memory()).sum();
+        self.charge.set(world.responses, client, bytes);
+    }
+
     pub fn rights<'a>(&self, world: &World<'a>) -> Rights<'a> {
         Rights::of(world.image, world.config, self.requester.clone())
     }

@@ -1,0 +1,179 @@
+//! Counts each client's memory for responses, from the load of their records until a socket has taken them. As that memory grows, the
+//! node first shrinks the client's fetch responses and then loads no more records for it. The driver closes connections last.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use locks::Mutex;
+use metadata::config::NodeConfig;
+
+use crate::limits::{ClientKey, MemoryBudget, MemoryLedger};
+
+/// Most responses leave at once, so one up to this size counts only if its socket does not take it.
+pub const UNCOUNTED_RESPONSE_BYTES: usize = 16 << 10;
+/// A response may always have this many bytes of records.
+const ROOM_BYTES_MIN: usize = 64 << 10;
+/// A read that waits for its client's memory is tried again after this time.
+pub(crate) const MEMORY_RETRY_MS: i64 = 10;
+
+#[derive(Default)]
+struct Holders {
+    ledger: MemoryLedger,
+    /// The ledger's clients, from the smallest up.
+    by_size: BTreeSet<(usize, ClientKey)>,
+}
+
+#[derive(Default)]
+pub struct ResponseMemory {
+    /// This is the ledger's total, for readers that need no lock.
+    total: AtomicUsize,
+    holders: Mutex<Holders>,
+}
+
+/// Bytes that count against a client until this is dropped.
+#[derive(Default)]
+pub struct Charge(Option<Box<ChargedBytes>>);
+
+struct ChargedBytes {
+    memory: Arc<ResponseMemory>,
+    client: ClientKey,
+    bytes: usize,
+}
+
+impl Drop for ChargedBytes {
+    fn drop(&mut self) {
+        self.memory.change(self.client, self.bytes, 0);
+    }
+}
+
+impl Charge {
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |charged| charged.bytes)
+    }
+
+    pub fn set(&mut self, memory: &Arc<ResponseMemory>, client: ClientKey, bytes: usize) {
+        match &mut self.0 {
+            _ if bytes == 0 => self.0 = None,
+            Some(charged) if charged.client == client => {
+                memory.change(client, std::mem::replace(&mut charged.bytes, bytes), bytes);
+            }
+            _ => {
+                memory.change(client, 0, bytes);
+                self.0 = Some(Box::new(ChargedBytes { memory: memory.clone(), client, bytes }));
+            }
+        }
+    }
+}
+
+impl ResponseMemory {
+    #[inline]
+    pub fn total(&self) -> usize {
+        self.total.load(Relaxed)
+    }
+
+    /// Counts a response from now on, unless it is small.
+    #[inline]
+    pub(crate) fn charge(self: &Arc<Self>, client: impl FnOnce() -> ClientKey, bytes: usize) -> Charge {
+        let mut charge = Charge::default();
+        if bytes > UNCOUNTED_RESPONSE_BYTES {
+            charge.set(self, client(), bytes);
+        }
+        charge
+    }
+
+    pub fn held_by(&self, client: ClientKey) -> usize {
+        self.holders.lock().ledger.held_by(client)
+    }
+
+    fn change(&self, client: ClientKey, old_bytes: usize, new_bytes: usize) {
+        let Holders { ledger, by_size } = &mut *self.holders.lock();
+        by_size.remove(&(ledger.held_by(client), client));
+        ledger.add(client, new_bytes);
+        ledger.remove(client, old_bytes);
+        if let held @ 1.. = ledger.held_by(client) {
+            by_size.insert((held, client));
+        }
+        self.total.store(ledger.total(), Relaxed);
+    }
+
+    /// The memory that counts against a client. Another client counts only as much as this one holds, or as 1/16 of the share if that is more.
+    fn used_against(&self, client: impl FnOnce() -> ClientKey, share: usize) -> usize {
+        if self.total() <= share / 16 {
+            return self.total();
+        }
+        let Holders { ledger, by_size } = &*self.holders.lock();
+        let level = ledger.held_by(client()).max(share / 16);
+        ledger.total()
+            - by_size
+                .iter()
+                .rev()
+                .map_while(|(held, _)| held.checked_sub(level).filter(|over| *over > 0))
+                .sum::<usize>()
+    }
+
+    /// The bytes of records that the client's next response should not exceed.
+    #[inline]
+    pub(crate) fn room(&self, client: impl FnOnce() -> ClientKey, config: &NodeConfig) -> u32 {
+        if self.total() == 0 { u32::MAX } else { self.part_of_free(client, 4, config) }
+    }
+
+    /// Divides what the client has left of the first half of the share.
+    pub(crate) fn part_of_free(&self, client: impl FnOnce() -> ClientKey, parts: usize, config: &NodeConfig) -> u32 {
+        let share = MemoryBudget::of(config).responses();
+        let free = (share / 2).saturating_sub(self.used_against(client, share));
+        u32::try_from((free / parts).max(ROOM_BYTES_MIN)).unwrap_or(u32::MAX)
+    }
+
+    /// Whether the client's reads into memory have to wait. Each one returns a whole batch, so smaller ones would not suffice.
+    pub(crate) fn is_used_up(&self, client: ClientKey, config: &NodeConfig) -> bool {
+        let share = MemoryBudget::of(config).responses();
+        self.total() > share && !client.is_internal() && self.used_against(|| client, share) > share
+    }
+
+    /// Returns the most that each client may keep for all to fit into `limit`. The clients below it lose nothing.
+    pub fn fair_level(&self, limit: usize) -> usize {
+        let Holders { ledger, by_size } = &*self.holders.lock();
+        let (mut rest, mut level) = (ledger.total(), limit);
+        for (larger, (held, _)) in by_size.iter().rev().enumerate() {
+            if rest + larger * held <= limit {
+                break;
+            }
+            rest -= held;
+            level = limit.saturating_sub(rest) / (larger + 1);
+        }
+        level
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(host: u8) -> ClientKey {
+        ClientKey::of(None, [10, 0, 0, host].into())
+    }
+
+    #[test]
+    fn the_counts_and_the_fair_level_follow_random_charges() {
+        let (memory, mut rng) = (Arc::new(ResponseMemory::default()), fastrand::Rng::with_seed(1));
+        let mut charges: [(u8, Charge); 20] = Default::default();
+        for _ in 0..5_000 {
+            let (host, charge) = &mut charges[rng.usize(..20)];
+            *host = if rng.bool() { *host } else { rng.u8(..8) };
+            let bytes_max = 1 << rng.u32(..12);
+            charge.set(&memory, client(*host), rng.usize(..bytes_max));
+            let held_by = |host| charges.iter().filter(|it| it.0 == host).map(|it| it.1.bytes()).sum::<usize>();
+            let up_to = |level: usize| (0..8).map(|host| held_by(host).min(level)).sum::<usize>();
+            assert!((0..8).all(|host| memory.held_by(client(host)) == held_by(host)));
+            assert_eq!(memory.total(), up_to(usize::MAX));
+            let limit = rng.usize(..4_000);
+            let level = memory.fair_level(limit);
+            assert!(up_to(level) <= limit && (memory.total() == up_to(level) || up_to(level + 1) > limit));
+            assert_eq!(memory.used_against(|| client(0), limit), up_to(held_by(0).max(limit / 16)));
+        }
+        drop(charges);
+        assert!(memory.total() == 0 && memory.holders.lock().by_size.is_empty());
+    }
+}
