@@ -31,7 +31,6 @@ pub enum Attempt {
 }
 
 /// Work that a thread leaves for the next pause.
-#[expect(clippy::large_enum_variant, reason = "the queue is short, and empty after each pause")]
 pub(super) enum Deferred {
     Reply(ReplyTo, Reply),
     Outcome(Outcome),
