@@ -42,6 +42,7 @@ mod topics;
 mod validations;
 mod world;
 
+pub use chronicle::is_unsafe_in_terminal;
 pub use client_queues::ClientQueues;
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
 pub use fair_queue::FairQueue;

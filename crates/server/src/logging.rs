@@ -186,7 +186,7 @@ where
         // The text contains names chosen by users, and their line breaks must not start a new log line.
         for c in fields.message.chars().chain(fields.rest.chars()) {
             match c {
-                c if c.is_control() && c != '\t' => write!(out, "{}", c.escape_default())?,
+                c if broker::is_unsafe_in_terminal(c) && c != '\t' => write!(out, "{}", c.escape_default())?,
                 c => out.write_char(c)?,
             }
         }
