@@ -117,9 +117,11 @@ impl ReadQueue {
     }
 
     /// Returns the read that has lost its place, or has got none.
-    // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR while its readers' queue is full. Here the fetch gets no records. A client that has no
-    // waiting read is always admitted, and a fetch that has none takes a place from its client's fetch with the most.
+    // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR while its readers' queue is full. Here the fetch gets no records. Each client may
+    // exceed the limit by a small part of it, and a fetch that has no waiting read takes a place from its client's fetch with the most.
     pub fn add(&mut self, read: Read, fetches_max: usize, replicas: &Replicas) -> Option<Read> {
+        let reserve =
+            if self.fetches < fetches_max { 0 } else { (fetches_max / 2 / self.clients.iter().count().max(1)).max(1) };
         let fetches = &mut self.fetches;
         self.clients.update(read.request.client, |queue| {
             if read.record_query().is_none() {
@@ -129,8 +131,10 @@ impl ReadQueue {
             if let Some(earlier) = queue.iter_mut().find(|earlier| read.repeats(earlier, replicas)) {
                 return Some(std::mem::replace(earlier, read));
             }
+            // A share partition's read does not lose its place to the fetches that wait for their client's memory.
+            let peers = || queue.iter().filter(|other| other.request.is_for_fetch == read.request.is_for_fetch).count();
             // Their memory pool bounds the reads for dead letters.
-            if *fetches < fetches_max || queue.is_empty() || read.is_for_dead_letters() {
+            if *fetches < fetches_max || read.is_for_dead_letters() || peers() < reserve {
                 *fetches += 1;
                 queue.push_back(read);
                 return None;

@@ -141,7 +141,7 @@ impl Reads {
         hung.count() >= world.config.remote_log_reader_threads as usize || own.count() >= client_jobs_max(world.config)
     }
 
-    fn take_next(&mut self, replicas: &Replicas, world: &World<'_>) -> Option<Read> {
+    fn take_next(&mut self, world: &World<'_>) -> Option<Read> {
         let jobs_max = client_jobs_max(world.config);
         if self.waiting.fetches() > 0 && self.throttled_until_ms.is_none() {
             // A job that hangs must not hold a small quota for ever.
@@ -154,9 +154,7 @@ impl Reads {
         let may_begin = |read: &Read| match read.record_query() {
             None => true,
             Some(_) if self.throttled_until_ms.is_some() => false,
-            // A fetch that has records goes without further ones, so that it frees its memory.
-            Some(_) if replicas.remote_bytes_of(&read.request) > 0 => true,
-            Some(_) if world.responses.is_used_up(read.request.client, world.config) => {
+            Some(_) if read.request.is_for_fetch && world.responses.is_used_up(read.request.client, world.config) => {
                 self.retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS);
                 false
             }
@@ -180,7 +178,7 @@ impl Reads {
             self.admit(read, partitions, replicas, world);
         }
         while self.has_free_reader(world.config)
-            && let Some(read) = self.take_next(replicas, world)
+            && let Some(read) = self.take_next(world)
         {
             self.begin(read, partitions, replicas, world, outcomes);
         }
@@ -336,16 +334,15 @@ fn client_jobs_max(config: &NodeConfig) -> usize {
     (config.remote_log_reader_threads as usize * 4 / 5).max(1)
 }
 
-/// Shrinks a client's read of records, so that all readers together fit into its memory. Returns false if its fetch has enough.
+/// Shrinks a fetch's read, so that all readers together fit into its client's memory. Returns false if the fetch has enough.
 fn fit_into_memory(read: &mut RemoteRead, replicas: &Replicas, world: &World<'_>) -> bool {
-    let (client, loaded_bytes) = (read.client, replicas.remote_bytes_of(read));
-    let mut room = REMOTE_BYTES_MAX;
-    if let (RemoteQuery::Records { query, .. }, false) = (&mut read.query, client.is_internal()) {
+    let (client, mut room) = (read.client, REMOTE_BYTES_MAX);
+    if let (RemoteQuery::Records { query, .. }, true) = (&mut read.query, read.is_for_fetch && !client.is_internal()) {
         let readers = world.config.remote_log_reader_threads as usize;
         query.bytes_max = query.bytes_max.min(world.responses.part_of_free(|| client, readers, world.config));
         room = room.min(world.responses.room(|| client, world.config));
     }
-    loaded_bytes < u64::from(room) && (loaded_bytes == 0 || !world.responses.is_used_up(client, world.config))
+    replicas.remote_bytes_of(read) < u64::from(room)
 }
 
 fn deliver(mut read: Read, query: &RecordQuery, records: RemoteRecords, replicas: &mut Replicas, world: &World<'_>) {

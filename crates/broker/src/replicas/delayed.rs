@@ -198,6 +198,10 @@ impl Replicas {
         }));
         wait.count_loaded(world);
         if !is_last {
+            if wait.blocks_own_reads(world) {
+                let wait = self.drop_fetch(id);
+                self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
+            }
             return;
         }
         match self.planner().resume_fetch(id, world) {

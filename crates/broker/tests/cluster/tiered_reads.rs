@@ -162,3 +162,24 @@ fn records_are_not_loaded_for_a_client_that_has_used_up_the_memory_for_responses
         assert_eq!((waits, memory.total()), ([false, true], 0));
     }
 }
+
+/// The directory's first read does not wait for memory, and the remote one does.
+#[test]
+fn a_fetch_that_holds_records_is_answered_when_its_other_reads_lack_memory() {
+    let (mut cluster, remote) = tiered_with("zwirn.memory.max.bytes=268435456\nremote.fetch.max.wait.ms=20000", 3, &[]);
+    let leader = cluster.leader(remote);
+    let local = cluster.create_topic_on(&[leader], "local");
+    cluster.produce_somewhere(PartitionKey::new(local, 0), &"x".repeat(50_000));
+    cluster.run(30_000);
+    let memory = cluster.node(leader).expect("runs").response_memory().clone();
+    let mut unread = broker::Charge::default();
+    unread.set(
+        &memory,
+        broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, 1].into()),
+        40 << 20,
+    );
+    let mut both = fetch_request(local, 0);
+    both.topics.extend(fetch_request(remote, 0).topics);
+    let begun_ms = cluster.now.mono_ms;
+    assert!(cluster.ask(leader, ApiKey::Fetch, 17, &both).len() > 50_000 && cluster.now.mono_ms - begun_ms < 500);
+}

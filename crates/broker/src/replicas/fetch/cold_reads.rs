@@ -82,6 +82,8 @@ pub(crate) struct RemoteRead {
     pub key: PartitionKey,
     pub query: RemoteQuery,
     pub client: ClientKey,
+    /// Only a fetch's reads wait for their client's memory. A share partition's read serves all members of its group.
+    pub is_for_fetch: bool,
 }
 
 /// The client in whose turn a read runs.
@@ -221,6 +223,7 @@ impl ColdReads {
     ) -> (u64, BTreeMap<usize, ReadQueries>) {
         let remote: ReadQueries = queries.extract_if(.., |(_, query)| matches!(query, ReadQuery::Remote(_))).collect();
         let ReadClient { client, owner } = client.unwrap_or(ReadClient { client: ClientKey::default(), owner: None });
+        let is_for_fetch = matches!(then, Continuation::Fetch(_));
         let (operation, parts) = self.add_operation(table, queries, then, owner);
         for (key, query) in remote {
             let ReadQuery::Remote(query) = query else { continue };
@@ -228,7 +231,7 @@ impl ColdReads {
             if matches!(query, RemoteQuery::Records { .. }) {
                 self.remote_pending_ms.get_or_insert(now.mono_ms);
             }
-            outcomes.push(Outcome::RemoteRead(RemoteRead { operation, key, query, client }));
+            outcomes.push(Outcome::RemoteRead(RemoteRead { operation, key, query, client, is_for_fetch }));
         }
         (operation, parts)
     }

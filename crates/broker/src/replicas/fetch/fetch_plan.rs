@@ -307,12 +307,13 @@ impl FetchPlanner<'_> {
     }
 
     /// A fetch that waits for a disk is answered only if that disk is stalled, and if it has something else to return.
+    /// One that [blocks its own reads](FetchWait::blocks_own_reads) is answered too.
     pub fn check_cold_fetch(&self, id: u64, wait: FetchWait, world: &World<'_>) -> Option<ReadyFetch> {
         let plan = self.plan_fetch(&wait, world);
         let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
         let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.table.dir_of(part.key), true, world.now);
         let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
-        if is_progressing() || !self.has_news_in_memory(&wait, &plan) {
+        if !wait.blocks_own_reads(world) && (is_progressing() || !self.has_news_in_memory(&wait, &plan)) {
             _ = self.purgatory.fetches().put_back(id, wait);
             return None;
         }

@@ -1,7 +1,7 @@
 //! Clients' reads that wait for a disk's four readers. Clients take turns, and one reader stays free for followers and for the node's
 //! own work. A read that has not begun can be canceled.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use protocol::PartitionKey;
 use replication::{Partition, ReadRequest};
@@ -79,14 +79,20 @@ pub(in crate::replicas) struct ReadStep {
     pub has_more: bool,
 }
 
+struct QueuedOperation {
+    id: u64,
+    /// See [`super::cold_reads::RemoteRead::is_for_fetch`].
+    is_for_fetch: bool,
+}
+
 /// The clients' reads in one directory.
 #[derive(Default)]
 pub(in crate::replicas) struct ReadQueue {
     /// By operation.
     waiting: BTreeMap<u64, ReadQueries>,
     /// The waiting operations, and `canceled` others.
-    reads: ClientQueues<u64>,
-    searches: ClientQueues<u64>,
+    reads: ClientQueues<QueuedOperation>,
+    searches: ClientQueues<QueuedOperation>,
     canceled: usize,
     running: Vec<Turn>,
     /// A step has returned its records in memory, because the file system cannot report what it has cached.
@@ -96,28 +102,31 @@ pub(in crate::replicas) struct ReadQueue {
 impl ReadQueue {
     pub fn add(&mut self, client: ClientKey, operation: u64, queries: ReadQueries) {
         let is_search = matches!(queries.first(), Some((_, ReadQuery::Search(_))));
-        self.queues(is_search).update(client, |queue| queue.push_back(operation));
+        let is_for_fetch = matches!(queries.first(), Some((_, ReadQuery::Fetch(_))));
+        self.queues(is_search).update(client, |queue| queue.push_back(QueuedOperation { id: operation, is_for_fetch }));
         self.waiting.insert(operation, queries);
     }
 
-    fn queues(&mut self, is_search: bool) -> &mut ClientQueues<u64> {
+    fn queues(&mut self, is_search: bool) -> &mut ClientQueues<QueuedOperation> {
         if is_search { &mut self.searches } else { &mut self.reads }
     }
 
-    /// The kind of work that has fewer readers goes first, and within it the client that has the fewest.
-    fn next_turn(&self, lacks_memory: impl Fn(ClientKey) -> bool) -> Option<Turn> {
+    /// The kind of work that has fewer readers goes first, and within it the client that has the fewest. Returns the operation's place too.
+    fn next_turn(&self, lacks_memory: impl Fn(ClientKey) -> bool) -> Option<(Turn, usize)> {
         let searches = self.running.iter().filter(|turn| turn.is_search).count();
         let readers_of = |turn: &Turn| self.running.iter().filter(|other| other.client == turn.client).count();
         let may_begin = |turn: &Turn| {
             readers_of(turn) < CLIENT_RUNNING_MAX
-                && match turn.is_search {
-                    true => searches < SEARCHES_MAX && !self.running.contains(turn),
-                    false => !(self.keeps_records && lacks_memory(turn.client)),
-                }
+                && !(turn.is_search && (searches >= SEARCHES_MAX || self.running.contains(turn)))
         };
         let first = |is_search: bool| {
             let queues = if is_search { &self.searches } else { &self.reads };
-            queues.iter().map(|(client, _)| Turn { client, is_search }).filter(may_begin).min_by_key(readers_of)
+            let turns = queues.iter().filter_map(|(client, queue)| {
+                let turn = Some(Turn { client, is_search }).filter(may_begin)?;
+                let fetches_wait = self.keeps_records && lacks_memory(client);
+                Some((turn, queue.iter().position(|operation| !(operation.is_for_fetch && fetches_wait))?))
+            });
+            turns.min_by_key(|(turn, _)| readers_of(turn))
         };
         let prefers_search = 2 * searches < self.running.len();
         first(prefers_search).or_else(|| first(!prefers_search))
@@ -125,9 +134,9 @@ impl ReadQueue {
 
     pub fn begin_step(&mut self, lacks_memory: impl Fn(ClientKey) -> bool) -> Option<ReadStep> {
         while self.running.len() < RUNNING_MAX {
-            let turn = self.next_turn(&lacks_memory)?;
+            let (turn, at) = self.next_turn(&lacks_memory)?;
             let is_alone = self.running.is_empty() && self.searches.iter().chain(self.reads.iter()).count() == 1;
-            let operation = self.queues(turn.is_search).update(turn.client, VecDeque::pop_front)?;
+            let operation = self.queues(turn.is_search).update(turn.client, |queue| queue.remove(at))?.id;
             let Some(mut rest) = self.waiting.remove(&operation) else {
                 self.canceled -= 1;
                 continue;
@@ -164,8 +173,8 @@ impl ReadQueue {
         self.canceled += usize::from(was_waiting);
         // The queues are searched only once the canceled operations are the majority.
         if self.canceled > self.waiting.len() {
-            self.reads.retain(|operation| self.waiting.contains_key(operation));
-            self.searches.retain(|operation| self.waiting.contains_key(operation));
+            self.reads.retain(|operation| self.waiting.contains_key(&operation.id));
+            self.searches.retain(|operation| self.waiting.contains_key(&operation.id));
             self.canceled = 0;
         }
         was_waiting
@@ -174,6 +183,8 @@ impl ReadQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use protocol::{LeaderEpoch, Offset};
     use replication::Isolation;
 
@@ -216,6 +227,16 @@ mod tests {
             running.extend(queue.begin_step(|_| false));
         }
         assert_eq!(steps.into_values().collect::<Vec<_>>(), [10; 3]);
+    }
+
+    #[test]
+    fn only_fetches_wait_for_the_memory_of_their_client() {
+        let mut queue = ReadQueue { keeps_records: true, ..ReadQueue::default() };
+        queue.add(client(1), 1, fetch());
+        queue.reads.update(client(1), |of| of.push_back(QueuedOperation { id: 2, is_for_fetch: false }));
+        queue.waiting.insert(2, Vec::new());
+        let begun = [true, true, false].map(|is_used_up| queue.begin_step(|_| is_used_up).map(|step| step.operation));
+        assert_eq!(begun, [Some(2), None, Some(1)]);
     }
 
     #[test]

@@ -56,6 +56,11 @@ impl FetchWait {
         self.requester.as_ref().map(Requester::client_key).unwrap_or_default()
     }
 
+    /// Whether the fetch holds records while its client has no memory for further reads. It has to be answered, or those would wait for it.
+    pub fn blocks_own_reads(&self, world: &World<'_>) -> bool {
+        self.charge.bytes() > 0 && world.responses.is_used_up(self.client_key(), world.config)
+    }
+
     /// Call this after each change of `loaded`.
     pub fn count_loaded(&mut self, world: &World<'_>) {
         let Some(client) = self.requester.as_ref().map(Requester::client_key) else { return };
