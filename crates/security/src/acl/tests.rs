@@ -206,6 +206,34 @@ fn the_search_for_a_principal_considers_wildcards_denials_and_hosts() {
 }
 
 #[test]
+fn the_search_for_a_principal_agrees_with_trying_every_address() {
+    let (mut rng, mut found) = (fastrand::Rng::with_seed(1), 0);
+    let rights = [(Operation::Write, TOPIC, "x"), (Operation::Read, TOPIC, "y"), (Operation::Read, TOPIC, "z")];
+    for _ in 0..2_000 {
+        let lines = BTreeSet::from_iter((0..rng.usize(..14)).map(|_| {
+            let (sign, user) = (["+", "+", "-"][rng.usize(..3)], ["a", "b", "*", "*"][rng.usize(..4)]);
+            let right = ["WRITE x", "READ y", "READ z", "ALL *"][rng.usize(..4)];
+            let host =
+                if rng.u8(..6) == 0 { "*".to_owned() } else { format!("10.0.0.{}/{}", rng.u8(..8), rng.u8(29..=32)) };
+            format!("{sign}User:{user} {right}@{host}")
+        }));
+        let (index, authorizer) = (index(&Vec::from_iter(lines.iter().map(String::as_str))), authorizer(rng.bool()));
+        let is_match = |user: &&str| {
+            let has = |host, (operation, kind, name)| {
+                let caller = caller(user, &format!("10.0.0.{host}"));
+                authorizer.judge(Some(&index), &caller).decide(operation, kind, name).is_allowed
+            };
+            (0..=8).any(|host| has(host, rights[0]))
+                && (0..=8).any(|host| has(host, rights[1]) && !has(host, rights[2]))
+        };
+        let expected = ["*", "a", "b"].into_iter().find(is_match).map(|user| format!("User:{user}"));
+        assert_eq!(authorizer.find_principal(&index, rights), expected.as_deref(), "{lines:?}");
+        found += usize::from(expected.is_some());
+    }
+    assert!((200..1_800).contains(&found), "{found}");
+}
+
+#[test]
 fn an_address_has_all_rights_only_if_no_host_restricts_it() {
     let acls =
         index(&["+User:a READ t@10.0.0.0/8", "-User:* READ u@10.0.0.2", "+User:b READ t", "+User:a READ t@12.0.0.1"]);
