@@ -126,10 +126,16 @@ impl ResponseMemory {
         u32::try_from((free / parts).max(ROOM_BYTES_MIN)).unwrap_or(u32::MAX)
     }
 
-    /// Whether the client's reads into memory have to wait. Each one returns a whole batch, so smaller ones would not suffice.
+    /// Whether the client's fetches get no more records in memory. Each one gets a whole batch, so smaller responses would not suffice.
     pub(crate) fn is_used_up(&self, client: ClientKey, config: &NodeConfig) -> bool {
         let share = MemoryBudget::of(config).responses();
-        self.total() > share && !client.is_internal() && self.used_against(|| client, share) > share
+        let without_largest = || {
+            let Holders { ledger, by_size } = &*self.holders.lock();
+            ledger.total() - by_size.last().map_or(0, |(held, _)| *held)
+        };
+        self.total() > share
+            && !client.is_internal()
+            && (self.used_against(|| client, share) > share || without_largest() > 2 * share)
     }
 
     /// Returns the most that each client may keep for all to fit into `limit`. The clients below it lose nothing.
@@ -153,6 +159,17 @@ mod tests {
 
     fn client(host: u8) -> ClientKey {
         ClientKey::of(None, [10, 0, 0, host].into())
+    }
+
+    #[test]
+    fn one_client_stops_only_its_own_loads_and_a_few_huge_responses_stop_all() {
+        let (memory, config) = (Arc::default(), crate::replicas::tests::config("zwirn.memory.max.bytes=268435456"));
+        let mut charges = Vec::new();
+        let are_stopped = [(1, 500), (2, 40), (3, 40)].map(|(host, mib)| {
+            charges.push(ResponseMemory::charge(&memory, || client(host), mib << 20));
+            [host, 9].map(|host| memory.is_used_up(client(host), &config))
+        });
+        assert_eq!(are_stopped, [[true, false], [true, false], [true, true]]);
     }
 
     #[test]

@@ -124,6 +124,8 @@ pub struct Channel {
     pub waits_for_reader: bool,
     pub last_active_ms: i64,
     pub last_written_ms: i64,
+    /// The last write that found the socket full.
+    pub blocked_ms: i64,
     pub reservation: Reservation,
     /// Only an authenticated client's records are inspected, and only an authorized client's are decompressed.
     pub is_authenticated: bool,
@@ -156,6 +158,7 @@ impl Channel {
             waits_for_reader: false,
             last_active_ms: now_ms,
             last_written_ms: now_ms,
+            blocked_ms: now_ms,
             reservation: Reservation::None,
             is_authenticated: false,
             may_decompress: false,

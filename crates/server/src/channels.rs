@@ -420,7 +420,7 @@ impl Channels {
                 }
                 match progress {
                     Progress::Empty => {}
-                    Progress::Blocked => channel.write_blocked = true,
+                    Progress::Blocked => (channel.write_blocked, channel.blocked_ms) = (true, clock::mono_ms()),
                     // Other connections get their turn first.
                     Progress::More => self.dirty.push(token),
                 }

@@ -115,6 +115,12 @@ impl Output {
         self.memory > PACKET_BYTES && self.pieces.iter().any(|of| matches!(of, Piece::Bytes { is_loaded: true, .. }))
     }
 
+    pub fn loaded_bytes(&self) -> usize {
+        let loaded =
+            |piece: &Piece| if let Piece::Bytes { bytes, is_loaded: true, .. } = piece { bytes.len() } else { 0 };
+        self.pieces.iter().map(loaded).sum()
+    }
+
     pub fn push_bytes(&mut self, bytes: Vec<u8>) {
         self.bytes += bytes.len();
         self.memory += bytes.len();

@@ -587,4 +587,4 @@ impl Replicas {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

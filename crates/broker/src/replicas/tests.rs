@@ -24,7 +24,7 @@ pub(super) fn key(partition: i32) -> PartitionKey {
     PartitionKey::new(Uuid([4; 16]), partition)
 }
 
-pub(super) fn config(more: &str) -> NodeConfig {
+pub(crate) fn config(more: &str) -> NodeConfig {
     let base = "process.roles=broker\nnode.id=1\ncontroller.listener.names=CONTROLLER\ncontroller.quorum.voters=9@h:1";
     NodeConfig::from_text(&format!("{base}\nlog.dirs=/a,/b\n{more}\n"), "test", &[]).expect("a valid configuration").0
 }

@@ -20,6 +20,8 @@ use crate::world::World;
 
 /// A fetch that could return other records waits this long for a share partition to load.
 const LOAD_WAIT_MS: i64 = 500;
+/// A fetch whose client has no memory for its records looks again after this time.
+const MEMORY_RETRY_MS: i64 = 50;
 /// A session keeps at most this many partitions that do not exist.
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
 /// A failure of the stored state or of a read ends a fetch's wait after this time, so that its client does not spin.
@@ -338,8 +340,7 @@ impl SharePartitions {
             return attempt;
         }
         sort_by_turn(&mut ready, self.session(&fetch.session).and_then(|it| it.was_isolated), id);
-        let client = || self.client_of(fetch.session.group, &fetch.session.member);
-        let max_bytes = fetch.max_bytes.min(world.responses.room(client, world.config));
+        let ((max_bytes, is_memory_used_up), mut retry_ms) = (self.response_room(fetch, world), None);
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
         self.visits += self.session_count / 8;
@@ -365,6 +366,7 @@ impl SharePartitions {
                 bytes: bytes_left / u32::try_from(ready.len() - position).unwrap_or(u32::MAX),
                 first_batch: if is_first { u32::MAX } else { bytes_left },
                 read_ahead: &mut read_ahead_left,
+                is_memory_used_up,
             };
             limits.ranges_max = allowance.ranges_max(key, self, world);
             let ranges = self.range_count(key);
@@ -385,11 +387,19 @@ impl SharePartitions {
                 Ok(ReadProgress::Nothing) if self.range_count(key) >= limits.ranges_max => {
                     allowance.report("left records out of a share fetch", self, world)
                 }
+                Ok(ReadProgress::NoMemory) => retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS),
                 Ok(_) => {}
                 Err(code) => (fetch.partitions[*index].result, attempt) = (Some(Err(code)), Attempt::Done),
             }
         }
-        attempt
+        await_turn(retry_ms).filter(|_| !matches!(attempt, Attempt::Done)).unwrap_or(attempt)
+    }
+
+    /// Returns the most bytes for the fetch's response, and whether it may get no records that are in memory.
+    fn response_room(&self, fetch: &Fetch, world: &World<'_>) -> (u32, bool) {
+        let client = self.client_of(fetch.session.group, &fetch.session.member);
+        let max_bytes = fetch.max_bytes.min(world.responses.room(|| client, world.config));
+        (max_bytes, world.responses.is_used_up(client, world.config))
     }
 
     fn read_awaited_until_ms(&self, key: CacheKey, world: &World<'_>) -> Option<i64> {

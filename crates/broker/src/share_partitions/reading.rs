@@ -38,6 +38,8 @@ const OVERDUE_MS: i64 = 1_000;
 
 /// How much of a response one partition may use.
 pub(super) struct ByteBudget<'a> {
+    /// See [`crate::ResponseMemory::is_used_up`].
+    pub is_memory_used_up: bool,
     pub bytes: u32,
     /// The first batch may have this size instead.
     pub first_batch: u32,
@@ -46,6 +48,8 @@ pub(super) struct ByteBudget<'a> {
 }
 
 pub(super) enum ReadProgress {
+    /// The records are in memory, and the member's client has no room for them.
+    NoMemory,
     Delivered(Delivery),
     /// A worker has to read first. The partition counts as changed when it has.
     Reading,
@@ -293,6 +297,9 @@ impl SharePartitions {
             drop(partition);
             let latest;
             let (plan, batches) = match window {
+                Some((plan, _)) if budget.is_memory_used_up && plan.memory() > storage::COPY_BYTES_MAX as usize => {
+                    return Ok(ReadProgress::NoMemory);
+                }
                 Some(found) => found,
                 None if reader.is_busy() => return Ok(ReadProgress::Reading),
                 None => {

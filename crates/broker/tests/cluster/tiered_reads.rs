@@ -183,3 +183,23 @@ fn a_fetch_that_holds_records_is_answered_when_its_other_reads_lack_memory() {
     let begun_ms = cluster.now.mono_ms;
     assert!(cluster.ask(leader, ApiKey::Fetch, 17, &both).len() > 50_000 && cluster.now.mono_ms - begun_ms < 500);
 }
+
+#[test]
+fn a_share_consumer_acquires_no_remote_records_while_its_client_has_used_up_the_memory() {
+    let settings = format!("{SETTINGS}zwirn.memory.max.bytes=268435456\n");
+    let configs = [TIERED[0], ("internal.segment.bytes", "60000"), TIERED[2]];
+    let (mut cluster, topic) = share_fetch::queue_with(3, &settings, 1, &configs);
+    (0..3).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &"x".repeat(50_000)));
+    cluster.await_local_start(topic, 2);
+    let (leader, mut consumer) = (cluster.leader(topic), cluster.share_consumer("a", topic));
+    let (memory, mut unread) =
+        (cluster.node(leader).expect("runs").response_memory().clone(), broker::Charge::default());
+    unread.set(
+        &memory,
+        broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, 1].into()),
+        40 << 20,
+    );
+    assert!((0..3).all(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches.is_empty()));
+    drop(unread);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
+}

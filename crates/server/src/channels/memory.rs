@@ -7,7 +7,7 @@ use broker::{Limit, MemoryBudget};
 use mio::Token;
 
 use super::Channels;
-use crate::channel::{Channel, Purpose, Reservation};
+use crate::channel::{Purpose, Reservation};
 use crate::clock;
 use crate::node_lock::NodeLock;
 use crate::reservations::Sender;
@@ -70,7 +70,7 @@ impl Channels {
     }
 
     /// Returns the connections that have to give up their output: those that have stopped reading if all responses exceed their share,
-    /// and any with a full socket beyond twice the share.
+    /// and beyond twice the share any with a full socket, unless it holds loaded records.
     #[inline]
     pub fn evict_slow_readers(&mut self, node: &mut NodeLock) -> Vec<Token> {
         let (total, share) = (self.responses.total(), MemoryBudget::of(node.config()).responses());
@@ -81,13 +81,24 @@ impl Channels {
         if now.mono_ms < self.reader_scan.next_ms && total <= self.reader_scan.bytes + share / 4 {
             return Vec::new();
         }
-        let is_stalled = |channel: &Channel| now.mono_ms - channel.last_written_ms >= STALLED_MS;
         let mut blocked =
             Vec::from_iter(self.all.iter_mut().filter(|(_, it)| it.write_blocked && it.charge.bytes() > 0));
-        blocked.sort_by_cached_key(|(token, it)| {
-            (Reverse((self.responses.held_by(it.client), it.charge.bytes())), **token)
-        });
-        let (stalled, mut reading): (Vec<_>, Vec<_>) = blocked.into_iter().partition(|(_, it)| is_stalled(it));
+        // Among equals the newest connection goes first, or clients that reconnect would keep each other from finishing.
+        blocked
+            .sort_by_cached_key(|(token, it)| Reverse((self.responses.held_by(it.client), it.charge.bytes(), **token)));
+        let (mut stalled, mut reading) = (Vec::new(), Vec::new());
+        for (token, channel) in blocked {
+            if channel.blocked_ms - channel.last_written_ms >= STALLED_MS {
+                stalled.push((token, channel));
+            } else if now.mono_ms - channel.last_written_ms >= STALLED_MS {
+                // A socket reports room only once a third of its buffer is free, so a write has to show whether the client reads.
+                channel.write_blocked = false;
+                self.dirty.push(*token);
+            } else if 2 * channel.output.loaded_bytes() < channel.charge.bytes() {
+                // The node bounds loaded records by making their fetches wait.
+                reading.push((token, channel));
+            }
+        }
         // The largest response is sent while its client reads, or one that exceeds the limit alone would never arrive.
         let largest = (0..reading.len()).max_by_key(|at| reading[*at].1.charge.bytes());
         let spared_bytes = largest.map_or(0, |at| reading.remove(at).1.charge.bytes());

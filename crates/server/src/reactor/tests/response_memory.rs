@@ -18,7 +18,7 @@ impl Fixture {
         self.on(thread).handle_events(Duration::ZERO);
         let channels = &mut self.on(thread).cx.channels;
         let channel = channels.get_mut(token).unwrap();
-        (channel.client, channel.write_blocked) = (client(host), true);
+        (channel.client, channel.write_blocked, channel.blocked_ms) = (client(host), true, clock::mono_ms());
         channel.last_written_ms = clock::mono_ms() + if is_stalled { -60_000 } else { 3_600_000 };
         channels.send(token, Frame { bytes: vec![0; bytes], ..Frame::default() });
     }
@@ -94,6 +94,24 @@ fn a_response_beyond_all_limits_is_sent_while_its_client_reads() {
         fixture.is_open((thread, clients[thread].1))
     });
     assert_eq!(is_open, [true, false]);
+}
+
+#[test]
+fn loaded_records_are_sent_while_their_clients_read() {
+    let mut fixture = Fixture::start(SMALL_BUDGET);
+    let clients = Vec::from_iter((0..5).map(|_| fixture.connect(SECOND)));
+    for (host, (_, token)) in (1..).zip(&clients) {
+        fixture.block((SECOND, *token), host, 4, false);
+        let splices = vec![protocol::wire::Splice { at: 0, len: SHARE as u32, id: 0 }];
+        let frame = Frame { splices, regions: vec![broker::Region::Loaded(vec![0; SHARE])], ..Frame::default() };
+        fixture.on(SECOND).cx.channels.send(*token, frame);
+    }
+    // The first socket was full a minute ago, and has had room since then without an event.
+    let first = fixture.on(SECOND).cx.channels.get_mut(clients[0].1).unwrap();
+    (first.last_written_ms, first.blocked_ms) = (clock::mono_ms() - 60_000, clock::mono_ms() - 60_000);
+    fixture.on(SECOND).finish_turn();
+    assert!(clients.iter().all(|(_, token)| fixture.is_open((SECOND, *token))));
+    assert!(!fixture.on(SECOND).cx.channels.get(clients[0].1).unwrap().write_blocked);
 }
 
 #[test]
