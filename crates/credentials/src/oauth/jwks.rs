@@ -17,10 +17,12 @@ use crate::http::Http;
 pub const URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 /// Logins after a start wait this long for the first keys.
 const FIRST_WAIT: Duration = Duration::from_secs(5);
-/// An unknown key id triggers at most one fetch in this time, and only this many ids are remembered.
+/// An unknown key id triggers at most one fetch in this time, while it is among this many latest ones.
 const MISSING: Duration = Duration::from_secs(60);
 const MISSING_MAX: usize = 16;
 const MISSING_CHARS_MAX: usize = 1000;
+/// Any client can send unknown key ids, so the fetches that they trigger are this far apart.
+const TRIGGER_INTERVAL: Duration = Duration::from_secs(1);
 
 pub enum Jwks {
     File { path: PathBuf, read: Mutex<Option<(SystemTime, u64, Arc<KeySet>)>> },
@@ -96,7 +98,8 @@ impl Jwks {
                     fetched.changed.wait_timeout_while(lock(&fetched.state), grace, |state| state.keys.is_none());
                 let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
                 let is_pending = |state: &mut State| state.keys.is_none() && state.why.is_none();
-                let waited = fetched.changed.wait_timeout_while(state, FIRST_WAIT, is_pending);
+                let rest = (2 * FIRST_WAIT).saturating_sub(fetched.started.elapsed());
+                let waited = fetched.changed.wait_timeout_while(state, rest, is_pending);
                 let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
                 let why = || state.why.clone().unwrap_or_else(|| format!("{URL} has not answered yet"));
                 state.keys.clone().ok_or_else(why)
@@ -110,8 +113,12 @@ impl Jwks {
         let mut state = lock(&fetched.state);
         let now = Instant::now();
         state.missing.retain(|_, until| *until > now);
-        if id.len() > MISSING_CHARS_MAX || state.missing.len() >= MISSING_MAX || state.missing.contains_key(id) {
+        if id.len() > MISSING_CHARS_MAX || state.missing.contains_key(id) {
             return;
+        }
+        if state.missing.len() >= MISSING_MAX {
+            let oldest = state.missing.values().min().copied();
+            state.missing.retain(|_, until| Some(*until) != oldest);
         }
         state.missing.insert(id.to_owned(), now + MISSING);
         state.is_wanted = true;
@@ -138,11 +145,16 @@ struct Fetcher {
 
 impl Fetcher {
     fn run(&self, fetched: &Weak<Fetched>) {
-        let mut wait = self.backoff;
+        let (mut wait, mut next_trigger) = (self.backoff, Instant::now());
         while let Some(fetched) = fetched.upgrade() {
+            if lock(&fetched.state).is_wanted {
+                thread::sleep(next_trigger.saturating_duration_since(Instant::now()));
+                next_trigger = Instant::now() + TRIGGER_INTERVAL;
+            }
+            // A key id that arrives during the fetch may be newer than its response.
+            lock(&fetched.state).is_wanted = false;
             let keys = self.fetch();
             let mut state = lock(&fetched.state);
-            state.is_wanted = false;
             let rest = match keys {
                 Ok(keys) => {
                     tracing::debug!(url = redact(&self.url), "fetched the OAuth server's keys");
@@ -180,6 +192,32 @@ impl Fetcher {
         match answer.status {
             200 => KeySet::read(answer.body.reveal()).map_err(|why| format!("the response {why}")),
             status => Err(format!("the response has status {status}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_new_key_id_triggers_a_fetch_after_many_others_and_during_another_fetch() {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let jwks = Jwks::new(&Settings::default(), &format!("http://{}/keys", server.local_addr().unwrap())).unwrap();
+        server.set_nonblocking(true).unwrap();
+        for ids in [0..MISSING_MAX, MISSING_MAX..MISSING_MAX + 1, 0..0] {
+            let pause = |_: &u32| thread::sleep(Duration::from_millis(10));
+            let (mut request, _) = (0..3_000).inspect(pause).find_map(|_| server.accept().ok()).expect("a fetch");
+            request.set_nonblocking(false).unwrap();
+            BufReader::new(&request).lines().map(Result::unwrap).find(String::is_empty);
+            ids.for_each(|id| jwks.miss(&id.to_string()));
+            let body = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"a","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
+            write!(request, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+                .unwrap();
+            assert!(jwks.keys().is_ok());
         }
     }
 }
