@@ -310,7 +310,7 @@ impl SharePartitions {
     /// A worker does it, because one original batch can decompress to 100 MiB.
     fn encode_dead_letters(&mut self, key: CacheKey, originals: Originals, world: &World<'_>) {
         let Some(target) = self.target_or_fail(key, world) else { return };
-        let may_copy = self.may_copy_records(key, world);
+        let may_copy = matches!(originals, Originals::Batches(_)) && self.may_copy_records(key, world);
         let (Some(cached), Some(group)) = (self.partitions.get_mut(&key), self.groups.get(&key.1)) else { return };
         let queue = &mut cached.dead_letters;
         let Some(first) = queue.span().map(|span| span.start) else { return };
