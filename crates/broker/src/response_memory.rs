@@ -17,6 +17,19 @@ const ROOM_BYTES_MIN: usize = 64 << 10;
 /// A read that waits for its client's memory is tried again after this time.
 pub(crate) const MEMORY_RETRY_MS: i64 = 10;
 
+/// A client's next load of records into memory.
+#[derive(Clone, Copy)]
+pub(crate) struct NextLoad {
+    /// The most that the client's running reads may return.
+    pub running_bytes: usize,
+    /// The most that its first batch may have.
+    pub batch_bytes: usize,
+}
+
+impl NextLoad {
+    pub const ANY_BATCH: NextLoad = NextLoad { running_bytes: 0, batch_bytes: usize::MAX };
+}
+
 #[derive(Default)]
 struct Holders {
     ledger: MemoryLedger,
@@ -126,16 +139,19 @@ impl ResponseMemory {
         u32::try_from((free / parts).max(ROOM_BYTES_MIN)).unwrap_or(u32::MAX)
     }
 
-    /// Whether the client's fetches get no more records in memory. Each one gets a whole batch, so smaller responses would not suffice.
-    pub(crate) fn is_used_up(&self, client: ClientKey, config: &NodeConfig) -> bool {
+    /// Whether the client gets no more records in memory. Each load has a whole batch, so smaller ones would not suffice.
+    pub(crate) fn is_used_up(&self, client: ClientKey, load: NextLoad, config: &NodeConfig) -> bool {
         let share = MemoryBudget::of(config).responses();
+        if self.total() + load.running_bytes <= share || client.is_internal() {
+            return false;
+        }
         let without_largest = || {
             let Holders { ledger, by_size } = &*self.holders.lock();
             ledger.total() - by_size.last().map_or(0, |(held, _)| *held)
         };
-        self.total() > share
-            && !client.is_internal()
-            && (self.used_against(|| client, share) > share || without_largest() > 2 * share)
+        // The first rule admits sixteen clients with one batch each, which is too much if the batches are large.
+        self.used_against(|| client, share) + load.running_bytes > share
+            || (load.batch_bytes > share / 16 && without_largest() > 2 * share)
     }
 
     /// Returns the most that each client may keep for all to fit into `limit`. The clients below it lose nothing.
@@ -162,14 +178,17 @@ mod tests {
     }
 
     #[test]
-    fn one_client_stops_only_its_own_loads_and_a_few_huge_responses_stop_all() {
-        let (memory, config) = (Arc::default(), crate::replicas::tests::config("zwirn.memory.max.bytes=268435456"));
-        let mut charges = Vec::new();
+    fn one_client_stops_only_its_own_loads_and_a_few_huge_responses_stop_those_of_large_batches() {
+        let (memory, config) =
+            (Arc::<ResponseMemory>::default(), crate::replicas::tests::config("zwirn.memory.max.bytes=268435456"));
+        let (mut charges, small) = (Vec::new(), NextLoad { running_bytes: 0, batch_bytes: 1 << 20 });
+        assert!(memory.is_used_up(client(1), NextLoad { running_bytes: 40 << 20, ..small }, &config));
         let are_stopped = [(1, 500), (2, 40), (3, 40)].map(|(host, mib)| {
-            charges.push(ResponseMemory::charge(&memory, || client(host), mib << 20));
-            [host, 9].map(|host| memory.is_used_up(client(host), &config))
+            charges.push(memory.charge(|| client(host), mib << 20));
+            [(host, small), (9, NextLoad::ANY_BATCH), (9, small)]
+                .map(|(host, load)| memory.is_used_up(client(host), load, &config))
         });
-        assert_eq!(are_stopped, [[true, false], [true, false], [true, true]]);
+        assert_eq!(are_stopped, [[true, false, false], [true, false, false], [true, true, false]]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use super::read_queue::{HUNG_MS, RECORDS_WAIT_MS, Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::{REMOTE_BYTES_MAX, RemoteQuery, RemoteRead, Replicas};
-use crate::response_memory::MEMORY_RETRY_MS;
+use crate::response_memory::{MEMORY_RETRY_MS, NextLoad};
 use crate::world::World;
 
 /// A failed read for dead letters takes at least this long.
@@ -151,10 +151,17 @@ impl Reads {
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
+        let lacks_memory = |request: &RemoteRead| {
+            let reads = self.running.values().filter_map(|job| job.read.as_ref());
+            let own = reads.filter(|read| read.request.client == request.client && read.request.is_for_fetch);
+            let running_bytes = own.map(|read| read.request.batch_bytes_max).sum();
+            let load = NextLoad { running_bytes, batch_bytes: request.batch_bytes_max };
+            world.responses.is_used_up(request.client, load, world.config)
+        };
         let may_begin = |read: &Read| match read.record_query() {
             None => true,
             Some(_) if self.throttled_until_ms.is_some() => false,
-            Some(_) if read.request.is_for_fetch && world.responses.is_used_up(read.request.client, world.config) => {
+            Some(_) if read.request.is_for_fetch && lacks_memory(&read.request) => {
                 self.retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS);
                 false
             }

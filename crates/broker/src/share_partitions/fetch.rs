@@ -340,7 +340,8 @@ impl SharePartitions {
             return attempt;
         }
         sort_by_turn(&mut ready, self.session(&fetch.session).and_then(|it| it.was_isolated), id);
-        let ((max_bytes, is_memory_used_up), mut retry_ms) = (self.response_room(fetch, world), None);
+        let (client, mut retry_ms) = (self.client_of(fetch.session.group, &fetch.session.member), None);
+        let max_bytes = fetch.max_bytes.min(world.responses.room(|| client, world.config));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
         self.visits += self.session_count / 8;
@@ -366,7 +367,7 @@ impl SharePartitions {
                 bytes: bytes_left / u32::try_from(ready.len() - position).unwrap_or(u32::MAX),
                 first_batch: if is_first { u32::MAX } else { bytes_left },
                 read_ahead: &mut read_ahead_left,
-                is_memory_used_up,
+                client,
             };
             limits.ranges_max = allowance.ranges_max(key, self, world);
             let ranges = self.range_count(key);
@@ -374,8 +375,7 @@ impl SharePartitions {
             allowance.take_ranges(self.range_count(key).saturating_sub(ranges));
             match progress {
                 Ok(ReadProgress::Delivered(delivery)) => {
-                    let records = delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
-                    limits.max_records = if *is_isolated { 0 } else { limits.max_records - records };
+                    limits.max_records = if *is_isolated { 0 } else { limits.max_records - delivery.count() };
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
                     (fetch.partitions[*index].result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
                     self.note_acquisition(key, &fetch.session, is_first, *is_isolated);
@@ -393,13 +393,6 @@ impl SharePartitions {
             }
         }
         await_turn(retry_ms).filter(|_| !matches!(attempt, Attempt::Done)).unwrap_or(attempt)
-    }
-
-    /// Returns the most bytes for the fetch's response, and whether it may get no records that are in memory.
-    fn response_room(&self, fetch: &Fetch, world: &World<'_>) -> (u32, bool) {
-        let client = self.client_of(fetch.session.group, &fetch.session.member);
-        let max_bytes = fetch.max_bytes.min(world.responses.room(|| client, world.config));
-        (max_bytes, world.responses.is_used_up(client, world.config))
     }
 
     fn read_awaited_until_ms(&self, key: CacheKey, world: &World<'_>) -> Option<i64> {

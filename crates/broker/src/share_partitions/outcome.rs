@@ -67,3 +67,9 @@ pub(crate) struct Delivery {
     /// The whole batches from the first acquired record to the last.
     pub records: ReadPlan,
 }
+
+impl Delivery {
+    pub(super) fn count(&self) -> i64 {
+        self.acquired.iter().map(|range| range.offsets.len()).sum()
+    }
+}

@@ -11,10 +11,12 @@ use protocol::error::ErrorCode;
 use protocol::records::{BatchHeader, HEADER_LEN};
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{Isolation, Partition, ReadRequest};
-use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
+use storage::{COPY_BYTES_MAX, LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
 
 use super::{CacheKey, Delivery, OperationKind, SharePartitions};
+use crate::limits::ClientKey;
 use crate::replicas::{ReadQuery, Replicas};
+use crate::response_memory::NextLoad;
 use crate::world::World;
 
 /// The page cache keeps a window's bytes for at least this long.
@@ -38,8 +40,7 @@ const OVERDUE_MS: i64 = 1_000;
 
 /// How much of a response one partition may use.
 pub(super) struct ByteBudget<'a> {
-    /// See [`crate::ResponseMemory::is_used_up`].
-    pub is_memory_used_up: bool,
+    pub client: ClientKey,
     pub bytes: u32,
     /// The first batch may have this size instead.
     pub first_batch: u32,
@@ -48,7 +49,7 @@ pub(super) struct ByteBudget<'a> {
 }
 
 pub(super) enum ReadProgress {
-    /// The records are in memory, and the member's client has no room for them.
+    /// The records would lie in memory, and the member's client has no room for them.
     NoMemory,
     Delivered(Delivery),
     /// A worker has to read first. The partition counts as changed when it has.
@@ -282,6 +283,9 @@ impl SharePartitions {
         replicas: &mut Replicas,
         world: &World<'_>,
     ) -> Result<ReadProgress, ErrorCode> {
+        let client = budget.client;
+        let lacks_memory =
+            |batch_bytes| world.responses.is_used_up(client, NextLoad { running_bytes: 0, batch_bytes }, world.config);
         loop {
             self.visits += 1;
             let partition = replicas.leader_for_reads(key.0, world.image)?;
@@ -294,10 +298,17 @@ impl SharePartitions {
                 return Ok(ReadProgress::Nothing);
             };
             let window = reader.window_at(offset, &partition);
+            let needs_remote_read = window.is_none() && partition.log().remote_head().contains(&offset);
             drop(partition);
+            // A window that nobody can take would only push out the others.
+            if needs_remote_read && lacks_memory(replicas.batch_bytes_max(key.0)) {
+                return Ok(ReadProgress::NoMemory);
+            }
             let latest;
             let (plan, batches) = match window {
-                Some((plan, _)) if budget.is_memory_used_up && plan.memory() > storage::COPY_BYTES_MAX as usize => {
+                Some((plan, [first, ..]))
+                    if plan.memory() > COPY_BYTES_MAX as usize && lacks_memory(first.bytes as usize) =>
+                {
                     return Ok(ReadProgress::NoMemory);
                 }
                 Some(found) => found,

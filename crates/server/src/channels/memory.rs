@@ -3,11 +3,11 @@
 
 use std::cmp::Reverse;
 
-use broker::{Limit, MemoryBudget};
+use broker::{Limit, MemoryBudget, UNCOUNTED_RESPONSE_BYTES};
 use mio::Token;
 
 use super::Channels;
-use crate::channel::{Purpose, Reservation};
+use crate::channel::{Channel, Purpose, Reservation};
 use crate::clock;
 use crate::node_lock::NodeLock;
 use crate::reservations::Sender;
@@ -81,8 +81,10 @@ impl Channels {
         if now.mono_ms < self.reader_scan.next_ms && total <= self.reader_scan.bytes + share / 4 {
             return Vec::new();
         }
-        let mut blocked =
-            Vec::from_iter(self.all.iter_mut().filter(|(_, it)| it.write_blocked && it.charge.bytes() > 0));
+        // A connection whose records lie in files holds next to nothing, so its close would not help.
+        let is_candidate =
+            |channel: &Channel| channel.write_blocked && channel.charge.bytes() > UNCOUNTED_RESPONSE_BYTES;
+        let mut blocked = Vec::from_iter(self.all.iter_mut().filter(|(_, it)| is_candidate(it)));
         // Among equals the newest connection goes first, or clients that reconnect would keep each other from finishing.
         blocked
             .sort_by_cached_key(|(token, it)| Reverse((self.responses.held_by(it.client), it.charge.bytes(), **token)));
@@ -102,17 +104,20 @@ impl Channels {
         // The largest response is sent while its client reads, or one that exceeds the limit alone would never arrive.
         let largest = (0..reading.len()).max_by_key(|at| reading[*at].1.charge.bytes());
         let spared_bytes = largest.map_or(0, |at| reading.remove(at).1.charge.bytes());
-        let mut evicted = Vec::new();
-        for (candidates, limit) in [(stalled, share), (reading, 2 * share + spared_bytes)] {
+        let (mut evicted, own_part) = (Vec::new(), share / node.shared().threads());
+        // Readers keep this thread's part of the share, because the excess may consist of loaded records.
+        for (candidates, limit, kept_bytes) in [(stalled, share, 0), (reading, 2 * share + spared_bytes, own_part)] {
             // Only the largest clients lose connections, whichever threads have them.
             let level = self.responses.fair_level(limit);
+            let mut bytes: usize = candidates.iter().map(|(_, channel)| channel.charge.bytes()).sum();
             for (token, channel) in candidates {
                 if let Purpose::Conn { id, .. } = channel.purpose
+                    && bytes > kept_bytes
                     && self.responses.total() > limit
                     && self.responses.held_by(channel.client) > level
                 {
                     node.evicted(id, Limit::Responses(share), now);
-                    channel.charge = Default::default();
+                    bytes -= std::mem::take(&mut channel.charge).bytes();
                     evicted.push(*token);
                 }
             }

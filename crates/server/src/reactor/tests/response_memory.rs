@@ -75,7 +75,7 @@ fn random_readers_keep_the_limits_and_a_client_with_its_fair_part_loses_nothing(
             is_open
         });
         assert_eq!(memory.total(), readers.iter().map(|(.., bytes, _)| bytes).sum::<usize>());
-        assert!(memory.total() <= 2 * SHARE + 2 * BYTES_MAX);
+        assert!(memory.total() <= 2 * SHARE + SHARE / 2 + 2 * BYTES_MAX);
         if rng.u8(..3) == 0 {
             let (_, (thread, token), ..) = readers.swap_remove(rng.usize(..readers.len()));
             fixture.on(thread).cx.close_all([token]);
@@ -106,11 +106,17 @@ fn loaded_records_are_sent_while_their_clients_read() {
         let frame = Frame { splices, regions: vec![broker::Region::Loaded(vec![0; SHARE])], ..Frame::default() };
         fixture.on(SECOND).cx.channels.send(*token, frame);
     }
+    // The first client also has small responses: two that it reads, and one whose records lie in a file.
+    let small = [(1 << 20, false), (1 << 20, false), (100, true)]
+        .map(|(bytes, is_stalled)| (fixture.connect(SECOND), bytes, is_stalled));
+    small.iter().for_each(|((_, token), bytes, is_stalled)| fixture.block((SECOND, *token), 1, *bytes, *is_stalled));
     // The first socket was full a minute ago, and has had room since then without an event.
     let first = fixture.on(SECOND).cx.channels.get_mut(clients[0].1).unwrap();
     (first.last_written_ms, first.blocked_ms) = (clock::mono_ms() - 60_000, clock::mono_ms() - 60_000);
-    fixture.on(SECOND).finish_turn();
-    assert!(clients.iter().all(|(_, token)| fixture.is_open((SECOND, *token))));
+    let second = fixture.on(SECOND);
+    second.cx.channels.configure(&second.cx.node, 2);
+    second.finish_turn();
+    assert_eq!(second.cx.channels.iter().count(), clients.len() + small.len());
     assert!(!fixture.on(SECOND).cx.channels.get(clients[0].1).unwrap().write_blocked);
 }
 
