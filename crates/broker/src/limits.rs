@@ -247,6 +247,8 @@ pub struct ClientKey(u64);
 impl ClientKey {
     /// All reads for dead letters share this client's turn.
     pub(crate) const DEAD_LETTERS: ClientKey = ClientKey(1);
+    /// A share partition's read serves all members of its group, so its memory counts against this client.
+    pub(crate) const SHARE_READS: ClientKey = ClientKey(2);
 
     /// Whether this stands for the node's own work.
     pub(crate) fn is_internal(self) -> bool {

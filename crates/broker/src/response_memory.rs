@@ -17,19 +17,6 @@ const ROOM_BYTES_MIN: usize = 64 << 10;
 /// A read that waits for its client's memory is tried again after this time.
 pub(crate) const MEMORY_RETRY_MS: i64 = 10;
 
-/// A client's next load of records into memory.
-#[derive(Clone, Copy)]
-pub(crate) struct NextLoad {
-    /// The most that the client's running reads may return.
-    pub running_bytes: usize,
-    /// The most that its first batch may have.
-    pub batch_bytes: usize,
-}
-
-impl NextLoad {
-    pub const ANY_BATCH: NextLoad = NextLoad { running_bytes: 0, batch_bytes: usize::MAX };
-}
-
 #[derive(Default)]
 struct Holders {
     ledger: MemoryLedger,
@@ -139,10 +126,15 @@ impl ResponseMemory {
         u32::try_from((free / parts).max(ROOM_BYTES_MIN)).unwrap_or(u32::MAX)
     }
 
+    /// A larger batch is counted before it is read.
+    pub(crate) fn small_batch_bytes(config: &NodeConfig) -> usize {
+        MemoryBudget::of(config).responses() / 16
+    }
+
     /// Whether the client gets no more records in memory. Each load has a whole batch, so smaller ones would not suffice.
-    pub(crate) fn is_used_up(&self, client: ClientKey, load: NextLoad, config: &NodeConfig) -> bool {
+    pub(crate) fn is_used_up(&self, client: ClientKey, batch_bytes: usize, config: &NodeConfig) -> bool {
         let share = MemoryBudget::of(config).responses();
-        if self.total() + load.running_bytes <= share || client.is_internal() {
+        if self.total() <= share || client.is_internal() {
             return false;
         }
         let without_largest = || {
@@ -150,8 +142,8 @@ impl ResponseMemory {
             ledger.total() - by_size.last().map_or(0, |(held, _)| *held)
         };
         // The first rule admits sixteen clients with one batch each, which is too much if the batches are large.
-        self.used_against(|| client, share) + load.running_bytes > share
-            || (load.batch_bytes > share / 16 && without_largest() > 2 * share)
+        self.used_against(|| client, share) > share
+            || (batch_bytes > Self::small_batch_bytes(config) && without_largest() > 2 * share)
     }
 
     /// Returns the most that each client may keep for all to fit into `limit`. The clients below it lose nothing.
@@ -181,12 +173,11 @@ mod tests {
     fn one_client_stops_only_its_own_loads_and_a_few_huge_responses_stop_those_of_large_batches() {
         let (memory, config) =
             (Arc::<ResponseMemory>::default(), crate::replicas::tests::config("zwirn.memory.max.bytes=268435456"));
-        let (mut charges, small) = (Vec::new(), NextLoad { running_bytes: 0, batch_bytes: 1 << 20 });
-        assert!(memory.is_used_up(client(1), NextLoad { running_bytes: 40 << 20, ..small }, &config));
+        let (mut charges, small) = (Vec::new(), 1 << 20);
         let are_stopped = [(1, 500), (2, 40), (3, 40)].map(|(host, mib)| {
             charges.push(memory.charge(|| client(host), mib << 20));
-            [(host, small), (9, NextLoad::ANY_BATCH), (9, small)]
-                .map(|(host, load)| memory.is_used_up(client(host), load, &config))
+            [(host, small), (9, 3 * small), (9, small)]
+                .map(|(host, bytes)| memory.is_used_up(client(host), bytes, &config))
         });
         assert_eq!(are_stopped, [[true, false, false], [true, false, false], [true, true, false]]);
     }

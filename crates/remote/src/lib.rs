@@ -25,6 +25,6 @@ mod tests;
 pub use counting::RequestCounts;
 pub use object_store::{Cipher, ErrorKind, KeyRing, ObjectInfo, ObjectStore, StoreError};
 pub use segment::RemoteSegment;
-pub use segment_store::{Format, SegmentStore};
+pub use segment_store::{Format, LargeBatch, SegmentStore};
 pub use upload::PlainStream;
 pub use verify::Depth;

@@ -7,6 +7,7 @@ use protocol::Offset;
 use protocol::records::{Batch, BatchHeader};
 use storage::{AbortedTxn, EpochEntry, TimestampOffset};
 
+use crate::LargeBatch;
 use crate::cache::{Cache, CacheKey, Part};
 use crate::indexes::{self, Hints};
 use crate::keys::Object;
@@ -65,25 +66,29 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Appends batches to `bytes` and their headers to `headers`. The batches before an error are intact. `is_salvage` also finds those
-    /// in a block that is cut short or has a damaged chunk.
+    /// in a block that is cut short or has a damaged chunk. A first batch above `batch_bytes_max` is returned unread.
     pub fn read(
         &self,
         (offset, upto): (Offset, Offset),
-        bytes_max: u32,
+        (bytes_max, batch_bytes_max): (u32, usize),
         is_salvage: bool,
         bytes: &mut Vec<u8>,
         headers: &mut Vec<BatchHeader>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<Option<LargeBatch>, StoreError> {
         let exact_bytes = self.exact_bytes(offset, bytes_max);
         let mut blocks = CachedBlocks { reader: self, current: None, is_salvage, exact_bytes };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek(&mut scanner, offset, Part::OffsetIndex)?;
         if let Some(header) = next.filter(|header| header.base_offset >= upto) {
             // Damage must not pass for the end of the wanted range.
-            return scanner.take(&header, None);
+            return scanner.take(&header, None).map(|()| None);
+        }
+        let first_bytes = next.map_or(0, |header| header.size());
+        if first_bytes > batch_bytes_max {
+            return Ok(Some(LargeBatch { bytes: first_bytes }));
         }
         let left = self.open.objects.size().saturating_sub(scanner.boundary().at);
-        bytes.reserve(left.min(u64::from(bytes_max)).min(RESERVED_BYTES_MAX) as usize);
+        bytes.reserve(left.min(u64::from(bytes_max).min(RESERVED_BYTES_MAX).max(first_bytes as u64)) as usize);
         while let Some(header) = next.filter(|header| header.base_offset < upto) {
             if !headers.is_empty() && bytes.len() + header.size() > bytes_max as usize {
                 break;
@@ -101,7 +106,7 @@ impl<'a> SegmentReader<'a> {
             cursors.truncate(CURSORS_MAX - 1);
             cursors.push_front(end);
         }
-        Ok(())
+        Ok(None)
     }
 
     /// A reader that continues in a block which the cache has evicted would lose it again. It gets only the bytes that it needs.

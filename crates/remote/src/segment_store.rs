@@ -26,6 +26,14 @@ const PLACEHOLDERS_MAX: usize = 4096;
 /// S3 lists and deletes at most this many objects with one request.
 const LISTED_OBJECTS_MAX: usize = 1000;
 
+type VerifiedBatches = (Vec<u8>, Vec<BatchHeader>);
+
+/// A read has stopped at a first batch for which its caller has to find memory.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LargeBatch {
+    pub bytes: usize,
+}
+
 /// The plugin's settings that decide the names and the bytes of new objects.
 #[derive(Clone)]
 pub struct Format {
@@ -133,24 +141,34 @@ impl SegmentStore {
         offset: Offset,
         upto: Offset,
         bytes_max: u32,
-    ) -> Result<(Vec<u8>, Vec<BatchHeader>), StoreError> {
-        let (mut bytes, mut headers) = (Vec::new(), Vec::new());
+    ) -> Result<VerifiedBatches, StoreError> {
+        Ok(self.read_unless_large(segment, (offset, upto), (bytes_max, usize::MAX))?.unwrap_or_default())
+    }
+
+    /// Does the same, but returns only the size of a first batch that exceeds `batch_bytes_max`.
+    pub fn read_unless_large(
+        &self,
+        segment: &RemoteSegment,
+        (offset, upto): (Offset, Offset),
+        (bytes_max, batch_bytes_max): (u32, usize),
+    ) -> Result<Result<VerifiedBatches, LargeBatch>, StoreError> {
+        let (mut bytes, mut headers, mut large) = (Vec::new(), Vec::new(), None);
         if offset < upto.min(segment.end) {
             let mut read = |is_salvage| {
-                let range = (offset, upto);
+                let (range, limits) = ((offset, upto), (bytes_max, batch_bytes_max));
                 let result =
-                    self.with_reader(segment, |of| of.read(range, bytes_max, is_salvage, &mut bytes, &mut headers));
-                if headers.is_empty() { result } else { Ok(()) }
+                    self.with_reader(segment, |of| of.read(range, limits, is_salvage, &mut bytes, &mut headers));
+                if headers.is_empty() { result } else { Ok(None) }
             };
             // The first error names the damage better than one about the zeros in its place.
-            read(false).or_else(|error| match error.kind {
+            large = read(false).or_else(|error| match error.kind {
                 ErrorKind::Damaged => read(true).map_err(|later| if later.kind == error.kind { error } else { later }),
                 _ => Err(error),
             })?;
         }
         // The buffer stays in a response's queue, which counts only its length.
         bytes.shrink_to(2 * bytes.len());
-        Ok((bytes, headers))
+        Ok(large.map_or(Ok((bytes, headers)), Err))
     }
 
     /// Loads what a sequential reader at this offset needs after its next read, unless the cache has it or lacks the room.

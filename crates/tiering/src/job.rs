@@ -54,6 +54,7 @@ pub enum JobResult {
     /// A job without another result has ended.
     Status(Result<(), StoreError>),
     Records(Result<RemoteRecords, ReadError>),
+    LargeBatch(remote::LargeBatch),
     Offset(Result<Option<TimestampOffset>, ReadError>),
     Repair(Result<RepairAnswer, StoreError>),
     State(Result<RemoteState, ReadError>),
@@ -83,7 +84,11 @@ impl Job {
             Job::DeleteAll(segments, topic, key) => {
                 JobResult::Status(delete(&segments).and_then(|()| store.delete_partition(&topic, key)))
             }
-            Job::Read(read) => JobResult::Records(read.run(store)),
+            Job::Read(read) => match read.run(store) {
+                Ok(Ok(records)) => JobResult::Records(Ok(records)),
+                Ok(Err(large)) => JobResult::LargeBatch(large),
+                Err(error) => JobResult::Records(Err(error)),
+            },
             Job::ReadAhead(segment, offset) => {
                 store.read_ahead(&segment, offset);
                 JobResult::Status(Ok(()))

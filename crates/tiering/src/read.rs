@@ -7,7 +7,7 @@ use std::sync::Arc;
 use protocol::Offset;
 use protocol::records::BatchHeader;
 use protocol::wire::Uuid;
-use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use remote::{Depth, ErrorKind, LargeBatch, RemoteSegment, SegmentStore, StoreError};
 use storage::{AbortedTxn, LocalMarkers, Log, RecordQuery, TimestampOffset};
 
 use crate::coverage::{Coverage, Extent, agreed_end, epoch_at};
@@ -53,6 +53,7 @@ impl RemoteRecords {
 
 pub struct RecordRead {
     pub(crate) query: RecordQuery,
+    pub(crate) batch_bytes_max: usize,
     pub(crate) coverage: Arc<Coverage>,
     pub(crate) local_start: Offset,
     /// This is set for a `read_committed` reader.
@@ -66,7 +67,7 @@ impl RecordRead {
         self.query.offset
     }
 
-    pub(crate) fn run(&self, store: &SegmentStore) -> Result<RemoteRecords, ReadError> {
+    pub(crate) fn run(&self, store: &SegmentStore) -> Result<Result<RemoteRecords, LargeBatch>, ReadError> {
         let (mut offset, end) = (self.query.offset, self.query.upto.min(self.local_start));
         let mut gaps = 0;
         loop {
@@ -77,8 +78,11 @@ impl RecordRead {
                 store.verify(segment, Depth::Objects).map_err(ReadError::of(segment))?;
             }
             let upto = end.min(offsets.end);
-            let (mut bytes, mut headers) =
-                store.read(segment, offset, upto, self.query.bytes_max).map_err(ReadError::of(segment))?;
+            let read = store.read_unless_large(segment, (offset, upto), (self.query.bytes_max, self.batch_bytes_max));
+            let (mut bytes, mut headers) = match read.map_err(ReadError::of(segment))? {
+                Ok(batches) => batches,
+                Err(large) => return Ok(Err(large)),
+            };
             // librdkafka takes a response without a record for a sign of a large one, so a read passes the gaps that compaction has left.
             if headers.is_empty() && upto < end && gaps < GAPS_MAX && self.coverage.at(upto).is_some() {
                 (offset, gaps) = (upto, gaps + 1);
@@ -92,7 +96,7 @@ impl RecordRead {
                 Some(markers) => self.aborted(store, offset, &headers, markers)?,
                 None => Vec::new(),
             };
-            return Ok(RemoteRecords { bytes, headers, aborted, segment: segment.clone() });
+            return Ok(Ok(RemoteRecords { bytes, headers, aborted, segment: segment.clone() }));
         }
     }
 

@@ -123,13 +123,19 @@ impl RemoteLog {
         }
     }
 
-    /// `is_check` is set for `zwirn verify`, which reads from the log start on.
-    pub fn read(&mut self, log: &Log, query: RecordQuery, is_check: bool) -> Result<Job, ReadError> {
+    /// `is_check` is set for `zwirn verify`, which reads from the log start on. A first batch above `batch_bytes_max` is not read.
+    pub fn read(
+        &mut self,
+        log: &Log,
+        query: RecordQuery,
+        is_check: bool,
+        batch_bytes_max: usize,
+    ) -> Result<Job, ReadError> {
         let coverage = self.coverage(log);
         coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
         let check_from = is_check.then(|| log.log_start_offset());
         let (local_start, markers) = (log.local_start(), query.with_aborted.then(|| log.local_markers()));
-        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start, markers, check_from })))
+        Ok(Job::Read(Box::new(RecordRead { query, batch_bytes_max, coverage, local_start, markers, check_from })))
     }
 
     /// The next read tries another copy of a lost segment, if there is one.

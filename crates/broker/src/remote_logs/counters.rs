@@ -122,7 +122,7 @@ impl Counters {
             {
                 Some(error)
             }
-            JobResult::Export { .. } | JobResult::Snapshot(_) => return,
+            JobResult::Export { .. } | JobResult::Snapshot(_) | JobResult::LargeBatch(_) => return,
             _ => None,
         };
         if let JobResult::Records(Ok(records)) = result {

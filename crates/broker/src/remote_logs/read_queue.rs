@@ -21,6 +21,8 @@ pub(super) struct Read {
     pub request: RemoteRead,
     pub began_ms: i64,
     pub deadline_ms: i64,
+    /// The size of the large first batch at which an earlier attempt has stopped, or 0.
+    pub batch_bytes: usize,
     /// The end of its wait for a job.
     started_ms: i64,
     is_answered: bool,
@@ -34,6 +36,7 @@ impl Read {
             request,
             began_ms: now_ms,
             deadline_ms: now_ms.saturating_add(wait_ms),
+            batch_bytes: 0,
             started_ms: now_ms,
             is_answered: false,
         }
@@ -47,6 +50,15 @@ impl Read {
     /// The query of a read that may take the result of another one.
     pub fn shared_query(&self) -> Option<RecordQuery> {
         if let RemoteQuery::Records { query, is_check: false } = self.request.query { Some(query) } else { None }
+    }
+
+    /// The client whose memory the read needs. Dead letters have their own budget.
+    pub fn payer(&self) -> ClientKey {
+        if self.request.is_for_fetch || self.is_for_dead_letters() {
+            self.request.client
+        } else {
+            ClientKey::SHARE_READS
+        }
     }
 
     pub fn is_awaited(&self, replicas: &Replicas) -> bool {
@@ -129,7 +141,8 @@ impl ReadQueue {
                 return None;
             }
             if let Some(earlier) = queue.iter_mut().find(|earlier| read.repeats(earlier, replicas)) {
-                return Some(std::mem::replace(earlier, read));
+                let batch_bytes = earlier.batch_bytes;
+                return Some(std::mem::replace(earlier, Read { batch_bytes, ..read }));
             }
             // A share partition's read does not lose its place to the fetches that wait for their client's memory.
             let peers = || queue.iter().filter(|other| other.request.is_for_fetch == read.request.is_for_fetch).count();
@@ -153,6 +166,14 @@ impl ReadQueue {
                 _ => Some(read),
             }
         })
+    }
+
+    /// Takes back a read that has stopped at a large batch. It goes before its client's reads that have not begun.
+    pub fn put_back(&mut self, read: Read, batch_bytes: usize) {
+        self.fetches += 1;
+        self.clients.update(read.request.client, |queue| {
+            queue.insert(queue.iter().take_while(|other| other.batch_bytes > 0).count(), Read { batch_bytes, ..read });
+        });
     }
 
     /// Returns the first read that `may_begin` of the next client that `has_room`, and ends that client's turn.

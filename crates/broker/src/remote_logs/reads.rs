@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use remote::LargeBatch;
 use storage::{ReadAnswer, RecordQuery};
 use tiering::{Job, JobResult, ReadError, RemoteRecords};
 
@@ -14,7 +15,7 @@ use super::read_queue::{HUNG_MS, RECORDS_WAIT_MS, Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::{REMOTE_BYTES_MAX, RemoteQuery, RemoteRead, Replicas};
-use crate::response_memory::{MEMORY_RETRY_MS, NextLoad};
+use crate::response_memory::{Charge, MEMORY_RETRY_MS, ResponseMemory};
 use crate::world::World;
 
 /// A failed read for dead letters takes at least this long.
@@ -28,6 +29,8 @@ struct RunningJob {
     query: Option<RecordQuery>,
     /// A read leaves at its deadline.
     read: Option<Read>,
+    /// This counts a large batch while it is being read.
+    charge: Charge,
 }
 
 pub(super) struct Reads {
@@ -151,17 +154,14 @@ impl Reads {
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
-        let lacks_memory = |request: &RemoteRead| {
-            let reads = self.running.values().filter_map(|job| job.read.as_ref());
-            let own = reads.filter(|read| read.request.client == request.client && read.request.is_for_fetch);
-            let running_bytes = own.map(|read| read.request.batch_bytes_max).sum();
-            let load = NextLoad { running_bytes, batch_bytes: request.batch_bytes_max };
-            world.responses.is_used_up(request.client, load, world.config)
+        let lacks_memory = |read: &Read| {
+            (read.request.is_for_fetch || read.batch_bytes > 0)
+                && world.responses.is_used_up(read.payer(), read.batch_bytes, world.config)
         };
         let may_begin = |read: &Read| match read.record_query() {
             None => true,
             Some(_) if self.throttled_until_ms.is_some() => false,
-            Some(_) if read.request.is_for_fetch && lacks_memory(&read.request) => {
+            Some(_) if lacks_memory(read) => {
                 self.retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS);
                 false
             }
@@ -181,6 +181,9 @@ impl Reads {
         let now_ms = world.now.mono_ms;
         self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
         self.retry_ms = None;
+        // A job that hangs must not hold its client's memory for ever.
+        let hung = self.running.values_mut().filter(|job| now_ms - job.began_ms >= RECORDS_WAIT_MS);
+        hung.for_each(|job| job.charge = Charge::default());
         for read in std::mem::take(&mut self.arrived) {
             self.admit(read, partitions, replicas, world);
         }
@@ -217,7 +220,10 @@ impl Reads {
         let log = partition.log();
         let job = match read.request.query {
             RemoteQuery::Records { query, is_check } if log.remote_head().contains(&query.offset) => {
-                entry.state.remote().read(log, query, is_check)
+                let small_bytes = ResponseMemory::small_batch_bytes(world.config).max(query.bytes_max as usize);
+                let batch_bytes_max =
+                    if read.payer().is_internal() { usize::MAX } else { small_bytes.max(read.batch_bytes) };
+                entry.state.remote().read(log, query, is_check, batch_bytes_max)
             }
             RemoteQuery::Records { .. } => return read.answer(Ok(ReadAnswer::Nothing), replicas, world),
             RemoteQuery::Search { timestamp, local, .. } => match entry.state.remote().search(log, timestamp, local) {
@@ -227,17 +233,20 @@ impl Reads {
         };
         read.on_started(world.now.mono_ms);
         match job {
-            Ok(job) => self.run(key, Some(read), job, world.now.mono_ms, outcomes),
+            Ok(job) => self.run(key, Some(read), job, world, outcomes),
             Err(failure) => self.on_failure(key, Some(read), &failure, partitions, world),
         }
     }
 
-    fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, began_ms: i64, outcomes: &mut Vec<Outcome>) {
+    fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
         self.next_job += 1;
         let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
         let client = read.as_ref().map(|read| read.request.client);
-        self.running.insert(self.next_job, RunningJob { key, began_ms, client, query, read });
+        let charge =
+            read.as_ref().map(|read| world.responses.charge(|| read.payer(), read.batch_bytes)).unwrap_or_default();
+        self.running
+            .insert(self.next_job, RunningJob { key, began_ms: world.now.mono_ms, client, query, read, charge });
         outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
     }
 
@@ -291,6 +300,9 @@ impl Reads {
                     .into_iter()
                     .for_each(|mut read| read.answer(Ok(ReadAnswer::Offset(found)), replicas, world));
             }
+            JobResult::LargeBatch(LargeBatch { bytes }) => {
+                return read.into_iter().for_each(|read| self.waiting.put_back(read, bytes));
+            }
             JobResult::Records(Ok(records)) => records,
             _ => return,
         };
@@ -311,7 +323,7 @@ impl Reads {
             && let Some(last) = records.headers.last()
             && let Some(job) = entry.state.remote().read_ahead(partition.log(), last.next_offset())
         {
-            self.run(key, None, job, world.now.mono_ms, outcomes);
+            self.run(key, None, job, world, outcomes);
         }
         deliver(read, &query, records, replicas, world);
     }

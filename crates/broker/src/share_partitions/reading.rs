@@ -16,7 +16,6 @@ use storage::{COPY_BYTES_MAX, LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
 use super::{CacheKey, Delivery, OperationKind, SharePartitions};
 use crate::limits::ClientKey;
 use crate::replicas::{ReadQuery, Replicas};
-use crate::response_memory::NextLoad;
 use crate::world::World;
 
 /// The page cache keeps a window's bytes for at least this long.
@@ -284,8 +283,7 @@ impl SharePartitions {
         world: &World<'_>,
     ) -> Result<ReadProgress, ErrorCode> {
         let client = budget.client;
-        let lacks_memory =
-            |batch_bytes| world.responses.is_used_up(client, NextLoad { running_bytes: 0, batch_bytes }, world.config);
+        let lacks_memory = |batch_bytes| world.responses.is_used_up(client, batch_bytes, world.config);
         loop {
             self.visits += 1;
             let partition = replicas.leader_for_reads(key.0, world.image)?;
@@ -301,7 +299,7 @@ impl SharePartitions {
             let needs_remote_read = window.is_none() && partition.log().remote_head().contains(&offset);
             drop(partition);
             // A window that nobody can take would only push out the others.
-            if needs_remote_read && lacks_memory(replicas.batch_bytes_max(key.0)) {
+            if needs_remote_read && lacks_memory(0) {
                 return Ok(ReadProgress::NoMemory);
             }
             let latest;

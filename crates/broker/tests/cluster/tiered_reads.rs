@@ -203,3 +203,34 @@ fn a_share_consumer_acquires_no_remote_records_while_its_client_has_used_up_the_
     drop(unread);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
 }
+
+/// The topic's limit no longer allows the stored batches.
+#[test]
+fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {
+    let settings = format!("{SETTINGS}zwirn.memory.max.bytes=268435456\n");
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, &settings);
+    cluster.run_until_ready();
+    let configs = [TIERED[0], ("internal.segment.bytes", "2300000"), TIERED[2], ("max.message.bytes", "2300000")];
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &configs);
+    for bytes in [200_000, 2_200_000, 2_200_000] {
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), &"x".repeat(bytes));
+    }
+    cluster.await_local_start(topic, 2);
+    cluster.set("max.message.bytes", "1000");
+    let leader = cluster.leader(topic);
+    let memory = cluster.node(leader).expect("runs").response_memory().clone();
+    let unread = [2, 3, 4].map(|host| {
+        let mut unread = broker::Charge::default();
+        unread.set(&memory, broker::ClientKey::of(None, [127, 0, 0, host].into()), 40 << 20);
+        unread
+    });
+    assert!(cluster.ask(leader, ApiKey::Fetch, 17, &fetch_request(topic, 0)).len() > 200_000);
+    let (conn, frame) =
+        (cluster.connect(leader, 0), encode_request(ApiKey::Fetch, 17, 0, None, &fetch_request(topic, 1)));
+    cluster.send_frame(leader, conn, frame.expect("encodes")[4..].to_vec());
+    cluster.run(2_000);
+    assert!(cluster.answers.get(&conn).is_none_or(|answers| answers.is_empty()));
+    drop(unread);
+    cluster.run(50);
+    assert!(cluster.answers[&conn][0].len() > 2_200_000 && memory.total() == 0);
+}

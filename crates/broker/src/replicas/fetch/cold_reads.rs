@@ -14,7 +14,7 @@ use crate::gateway::Context;
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::lifecycle::future_replicas::CopyId;
 use crate::replicas::{Outcome, ReplicaTable, Task, World};
-use crate::response_memory::{MEMORY_RETRY_MS, NextLoad};
+use crate::response_memory::MEMORY_RETRY_MS;
 
 /// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
 /// Otherwise a slow disk's reads would always be given up.
@@ -84,8 +84,6 @@ pub(crate) struct RemoteRead {
     pub client: ClientKey,
     /// Only a fetch's reads wait for their client's memory. A share partition's read serves all members of its group.
     pub is_for_fetch: bool,
-    /// The topic's `max.message.bytes`.
-    pub batch_bytes_max: usize,
 }
 
 /// The client in whose turn a read runs.
@@ -233,15 +231,7 @@ impl ColdReads {
             if matches!(query, RemoteQuery::Records { .. }) {
                 self.remote_pending_ms.get_or_insert(now.mono_ms);
             }
-            let batch_bytes_max = table.batch_bytes_max(key);
-            outcomes.push(Outcome::RemoteRead(RemoteRead {
-                operation,
-                key,
-                query,
-                client,
-                is_for_fetch,
-                batch_bytes_max,
-            }));
+            outcomes.push(Outcome::RemoteRead(RemoteRead { operation, key, query, client, is_for_fetch }));
         }
         (operation, parts)
     }
@@ -333,7 +323,7 @@ impl ColdReads {
     }
 
     fn begin_steps(&mut self, dir: usize, table: &ReplicaTable, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
-        let lacks_memory = |client| world.responses.is_used_up(client, NextLoad::ANY_BATCH, world.config);
+        let lacks_memory = |client| world.responses.is_used_up(client, usize::MAX, world.config);
         while let Some(ReadStep { turn, operation, queries, has_more }) =
             self.queues.entry(dir).or_default().begin_step(lacks_memory)
         {

@@ -159,10 +159,6 @@ impl Replicas {
         self.resume_after_reads(completion, world);
     }
 
-    pub fn batch_bytes_max(&self, key: PartitionKey) -> usize {
-        self.table.batch_bytes_max(key)
-    }
-
     pub fn awaits_remote_read(&self, read: &RemoteRead) -> bool {
         self.reads.awaits(read)
     }

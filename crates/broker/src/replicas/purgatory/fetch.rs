@@ -19,7 +19,7 @@ use crate::fair_queue::FairQueue;
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::limits::ClientKey;
 use crate::replicas::FetchSource;
-use crate::response_memory::{Charge, NextLoad};
+use crate::response_memory::Charge;
 use crate::world::World;
 
 pub(crate) struct FetchWait {
@@ -58,7 +58,7 @@ impl FetchWait {
 
     /// Whether the fetch holds records while its client has no memory for further reads. It has to be answered, or those would wait for it.
     pub fn blocks_own_reads(&self, world: &World<'_>) -> bool {
-        self.charge.bytes() > 0 && world.responses.is_used_up(self.client_key(), NextLoad::ANY_BATCH, world.config)
+        self.charge.bytes() > 0 && world.responses.is_used_up(self.client_key(), usize::MAX, world.config)
     }
 
     /// Call this after each change of `loaded`.

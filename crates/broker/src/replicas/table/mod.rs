@@ -49,11 +49,6 @@ impl ReplicaTable {
         self.open.get(&key).map(|replica| replica.write())
     }
 
-    /// Returns the topic's `max.message.bytes`, or 0 without a replica.
-    pub fn batch_bytes_max(&self, key: PartitionKey) -> usize {
-        self.get(key).map_or(0, |replica| replica.topic_config().max_message_bytes.max(0) as usize)
-    }
-
     /// The index of an open replica's directory.
     pub fn dir_of(&self, key: PartitionKey) -> usize {
         self.open[&key].read().dir()
