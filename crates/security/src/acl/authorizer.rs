@@ -13,7 +13,7 @@ use crate::Principal;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Authorizer {
     /// The principals of `super.users`.
-    super_users: BTreeSet<String>,
+    pub(super) super_users: BTreeSet<String>,
     /// A resource without any ACL is open to all (`allow.everyone.if.no.acl.found`).
     pub allows_if_none: bool,
 }
@@ -95,22 +95,10 @@ impl Judge<'_> {
         }
         let Some(acls) = self.acls else { return Verdict { is_allowed: false, reason: Reason::NotReady } };
         let resource_type = resource_type as i8;
-        let held = self.own.into_iter().chain(self.everybodys);
-        let mut allowing = None;
-        for acl in held.flat_map(|held| held.covering_from(self.address, resource_type, name)) {
-            let is_denial = acl.permission != Permission::Allow as i8;
-            if is_denial && covers_operation(acl, operation) {
-                return Verdict { is_allowed: false, reason: Reason::Acl(acl.clone()) };
+        match deciding_acl(self.own.into_iter().chain(self.everybodys), self.address, operation, resource_type, name) {
+            Some(acl) => {
+                Verdict { is_allowed: acl.permission == Permission::Allow as i8, reason: Reason::Acl(acl.clone()) }
             }
-            if !is_denial
-                && allowing.is_none()
-                && (covers_operation(acl, operation) || implies(acl.operation, operation))
-            {
-                allowing = Some(acl);
-            }
-        }
-        match allowing {
-            Some(acl) => Verdict { is_allowed: true, reason: Reason::Acl(acl.clone()) },
             None if acls.has_any_for(resource_type, name) => Verdict { is_allowed: false, reason: Reason::NoneAllows },
             None => Verdict { is_allowed: self.allows_if_none, reason: Reason::NoAcl },
         }
@@ -164,6 +152,28 @@ impl Judge<'_> {
         let allowed = resource_type.operations().iter().filter(|op| self.decide(**op, resource_type, name).is_allowed);
         allowed.fold(0, |bits, operation| bits | 1 << *operation as i32)
     }
+}
+
+/// Returns the first ACL that denies the operation, or else the first that allows it.
+#[inline]
+pub(super) fn deciding_acl<'a>(
+    held: impl Iterator<Item = &'a PrincipalAcls>,
+    address: IpAddr,
+    operation: Operation,
+    resource_type: i8,
+    name: &'a str,
+) -> Option<&'a Arc<Acl>> {
+    let mut allowing = None;
+    for acl in held.flat_map(|held| held.covering_from(address, resource_type, name)) {
+        let is_denial = acl.permission != Permission::Allow as i8;
+        if is_denial && covers_operation(acl, operation) {
+            return Some(acl);
+        }
+        if !is_denial && allowing.is_none() && (covers_operation(acl, operation) || implies(acl.operation, operation)) {
+            allowing = Some(acl);
+        }
+    }
+    allowing
 }
 
 fn covers_operation(acl: &Acl, operation: Operation) -> bool {

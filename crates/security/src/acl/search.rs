@@ -1,28 +1,29 @@
-//! Searches all possible callers for one with a combination of rights.
+//! Searches all possible callers for one with a combination of rights. The time is linear in the number of ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::Arc;
 
-use super::{AclIndex, Authorizer, Caller, EVERYBODY, Operation, Reason, ResourceType};
+use super::authorizer::deciding_acl;
+use super::index::PrincipalAcls;
+use super::{AclIndex, Authorizer, EVERYBODY, Operation, Permission, ResourceType};
 use crate::Principal;
 
 /// An operation on a named resource.
 type Right<'a> = (Operation, ResourceType, &'a str);
+/// Whether one principal's ACLs allow or deny each right, if they have a say.
+type Effects<const N: usize> = [Option<bool>; N];
 
 impl Authorizer {
     /// Returns a principal that has the right `held` from some address, and `gained` from an address from which it does not have
     /// `lacked`. `User:*` stands for the principals without ACLs of their own.
     pub fn find_principal<'a>(&self, acls: &'a AclIndex, [held, gained, lacked]: [Right<'_>; 3]) -> Option<&'a str> {
-        let (holding, reading) = (AddressClasses::new(acls, [held]), AddressClasses::new(acls, [gained, lacked]));
+        let (holding, reading) = (Search::new(self, acls, [held]), Search::new(self, acls, [gained, lacked]));
         let is_match = |name: &&str| {
-            let Some(principal) = Principal::parse(name).map(Arc::new) else { return false };
-            let has = |address: IpAddr, (operation, kind, name): Right<'_>| {
-                let caller = Caller { principal: principal.clone(), address };
-                self.judge(Some(acls), &caller).decide(operation, kind, name).is_allowed
-            };
-            holding.addresses(acls, name).any(|at| has(at, held))
-                && reading.addresses(acls, name).any(|at| has(at, gained) && !has(at, lacked))
+            let own = acls.of(name).filter(|_| *name != EVERYBODY);
+            holding.has_address(own, [true])
+                && reading.has_address(own, [true, false])
+                && !self.super_users.contains(*name)
+                && Principal::parse(name).is_some()
         };
         let has_own = |principal: &&str| {
             let covers = |(_, kind, name): Right<'_>| acls.of(principal)?.covering(kind as i8, name).next().map(drop);
@@ -32,40 +33,58 @@ impl Authorizer {
     }
 }
 
-/// A verdict changes only at the bounds of an ACL's host, so those addresses stand for all others.
-fn bounds(acls: &AclIndex, principal: &str, rights: &[Right<'_>]) -> BTreeSet<IpAddr> {
-    let mut addresses = BTreeSet::from([IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)]);
-    for (owned, (_, kind, name)) in rights.iter().filter_map(|right| Some((acls.of(principal)?, right))) {
-        addresses.extend(owned.covering(*kind as i8, name).flat_map(|acl| acl.host.bounds()));
+/// Returns the effects of a principal's ACLs from each address at which they may change, in ascending order.
+fn effects_by_address<const N: usize>(
+    acls: Option<&PrincipalAcls>,
+    rights: [Right<'_>; N],
+) -> Vec<(IpAddr, Effects<N>)> {
+    let mut bounds = vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
+    for (acls, (_, kind, name)) in rights.iter().filter_map(|right| Some((acls?, right))) {
+        bounds.extend(acls.covering(*kind as i8, name).flat_map(|acl| acl.host.bounds()));
     }
-    addresses
+    bounds.sort_unstable();
+    bounds.dedup();
+    let effect = |address, (operation, kind, name): Right<'_>| {
+        let acl = deciding_acl(acls.into_iter(), address, operation, kind as i8, name)?;
+        Some(acl.permission == Permission::Allow as i8)
+    };
+    bounds.into_iter().map(|address| (address, rights.map(|right| effect(address, right)))).collect()
 }
 
-/// The bounds of the ACLs for `User:*`, by whether those allow or deny each right there. Without the classes, a search would take
-/// time for each pair of a principal and a host.
-struct AddressClasses<'a, const N: usize> {
+/// Evaluates the ACLs for `User:*` once, instead of again for each principal.
+struct Search<'a, const N: usize> {
     rights: [Right<'a>; N],
-    classes: BTreeMap<[Option<bool>; N], BTreeSet<IpAddr>>,
+    /// The verdicts for a caller to which no ACL applies.
+    defaults: [bool; N],
+    everybodys: Vec<(IpAddr, Effects<N>)>,
+    /// The same addresses, by their effects.
+    by_effects: BTreeMap<Effects<N>, BTreeSet<IpAddr>>,
 }
 
-impl<'a, const N: usize> AddressClasses<'a, N> {
-    fn new(acls: &AclIndex, rights: [Right<'a>; N]) -> Self {
-        let principal = Arc::new(Principal::parse(EVERYBODY).expect("it has a type and a name"));
-        let mut classes = BTreeMap::<_, BTreeSet<_>>::new();
-        for address in bounds(acls, EVERYBODY, &rights) {
-            let judge = Authorizer::default().judge(Some(acls), &Caller { principal: principal.clone(), address });
-            let verdicts = rights.map(|(operation, kind, name)| judge.decide(operation, kind, name));
-            let class = verdicts.map(|verdict| matches!(verdict.reason, Reason::Acl(_)).then_some(verdict.is_allowed));
-            classes.entry(class).or_default().insert(address);
-        }
-        AddressClasses { rights, classes }
+impl<'a, const N: usize> Search<'a, N> {
+    fn new(authorizer: &Authorizer, acls: &AclIndex, rights: [Right<'a>; N]) -> Self {
+        let defaults = rights.map(|(_, kind, name)| authorizer.allows_if_none && !acls.has_any_for(kind as i8, name));
+        let (everybodys, mut by_effects) =
+            (effects_by_address(acls.of(EVERYBODY), rights), BTreeMap::<_, BTreeSet<_>>::new());
+        everybodys.iter().for_each(|(address, effects)| _ = by_effects.entry(*effects).or_default().insert(*address));
+        Search { rights, defaults, everybodys, by_effects }
     }
 
-    /// Returns the principal's own bounds, and the next address of each class after each of them.
-    fn addresses(&self, acls: &AclIndex, principal: &str) -> impl Iterator<Item = IpAddr> {
-        bounds(acls, principal, &self.rights).into_iter().flat_map(|bound| {
-            let next = self.classes.values().filter_map(move |class| class.range(bound..).next().copied());
-            std::iter::once(bound).chain(next.filter(move |address| *address != bound))
+    /// Whether a principal with these ACLs gets the `wanted` verdicts from some address.
+    fn has_address(&self, own: Option<&PrincipalAcls>, wanted: [bool; N]) -> bool {
+        let ranges = effects_by_address(own, self.rights);
+        ranges.iter().enumerate().any(|(at, (start, own))| {
+            let is_wanted = |shared: &Effects<N>| {
+                // A denial is the lesser of two effects.
+                let verdict = |right: usize| own[right].into_iter().chain(shared[right]).min();
+                (0..N).all(|right| verdict(right).unwrap_or(self.defaults[right]) == wanted[right])
+            };
+            let is_in_range = |address: &IpAddr| ranges.get(at + 1).is_none_or(|(end, _)| address < end);
+            let at_start = || self.everybodys[self.everybodys.partition_point(|(bound, _)| bound <= start) - 1].1;
+            let mut classes = self.by_effects.iter().filter(|(effects, _)| is_wanted(effects));
+            classes.any(|(effects, addresses)| {
+                *effects == at_start() || addresses.range(start..).next().is_some_and(is_in_range)
+            })
         })
     }
 }
