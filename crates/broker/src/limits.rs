@@ -247,8 +247,11 @@ pub struct ClientKey(u64);
 impl ClientKey {
     /// All reads for dead letters share this client's turn.
     pub(crate) const DEAD_LETTERS: ClientKey = ClientKey(1);
-    /// A share partition's read serves all members of its group, so its memory counts against this client.
-    pub(crate) const SHARE_READS: ClientKey = ClientKey(2);
+
+    /// A share partition's read serves all members of its group, so it must not wait for the responses of the client that began it.
+    pub(crate) fn for_share_reads(self) -> ClientKey {
+        ClientKey(!self.0)
+    }
 
     /// Whether this stands for the node's own work.
     pub(crate) fn is_internal(self) -> bool {

@@ -52,12 +52,12 @@ impl Read {
         if let RemoteQuery::Records { query, is_check: false } = self.request.query { Some(query) } else { None }
     }
 
-    /// The client whose memory the read needs. Dead letters have their own budget.
+    /// The account in the memory for responses that the read uses. Dead letters have their own budget.
     pub fn payer(&self) -> ClientKey {
         if self.request.is_for_fetch || self.is_for_dead_letters() {
             self.request.client
         } else {
-            ClientKey::SHARE_READS
+            self.request.client.for_share_reads()
         }
     }
 
