@@ -9,7 +9,7 @@ use x509_parser::prelude::{ASN1Time, X509Certificate};
 
 use crate::certificate::parse;
 use crate::config::LEGACY_KEY;
-use crate::constraints::{CommonName, NameConstraints};
+use crate::constraints::{CommonName, DIRECTORY_BYTE_WORK, NameConstraints};
 use crate::extensions::{self, check_anchor, check_anchor_id, check_authority, check_form, check_understood};
 use crate::name::{CanonicalName, is_self_issued, rfc_2253};
 use crate::policies::Policies;
@@ -17,9 +17,11 @@ use crate::signatures::{self, Strength};
 
 /// Java has this limit unless the peer sends its chain in order.
 const PATH_INTERMEDIATES_MAX: usize = 5;
-/// These two bound the work that a peer can cause before it is authenticated.
+/// These three bound the work that a peer can cause before it is authenticated.
 const SENT_INTERMEDIATES_MAX: usize = 32;
 const SIGNATURE_CHECKS_MAX: usize = 32;
+/// The bytes of names that all paths of a chain may compare, which takes about 50 ms.
+const NAME_WORK_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
@@ -84,6 +86,7 @@ struct Search<'a> {
     /// The peer's certificate, then its issuers so far.
     path: Vec<&'a X509Certificate<'a>>,
     checks_left: usize,
+    name_work_left: usize,
 }
 
 impl PathBuilder<'_> {
@@ -91,7 +94,12 @@ impl PathBuilder<'_> {
         let read = |der| read(der).map(|issuer| (CanonicalName::new(issuer.subject()), issuer));
         let intermediates = intermediates.iter().copied().take(SENT_INTERMEDIATES_MAX).map(read);
         let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
-        self.extend(&mut Search { intermediates: &intermediates, path: vec![leaf], checks_left: SIGNATURE_CHECKS_MAX })
+        self.extend(&mut Search {
+            intermediates: &intermediates,
+            path: vec![leaf],
+            checks_left: SIGNATURE_CHECKS_MAX,
+            name_work_left: NAME_WORK_MAX,
+        })
     }
 
     /// Tries each possible issuer of the path's last certificate. If all fail, it returns the most useful reason.
@@ -103,7 +111,7 @@ impl PathBuilder<'_> {
         for anchor in self.anchors.iter().filter(|anchor| anchor.subject == wanted) {
             let Some(anchor) = parse(&anchor.der) else { continue };
             let signed = self.check_signature(last, &anchor, &mut search.checks_left);
-            match signed.and_then(|()| self.check_path(&search.path, &anchor)) {
+            match signed.and_then(|()| self.check_path(&search.path, &anchor, &mut search.name_work_left)) {
                 Ok(()) => return Ok(()),
                 Err(rejection) => failures.push(rejection),
             }
@@ -173,12 +181,20 @@ impl PathBuilder<'_> {
     }
 
     /// Checks everything but the signatures. As in Java, an anchor's own dates and path length do not count.
-    fn check_path(&self, path: &[&X509Certificate<'_>], anchor: &X509Certificate<'_>) -> Result<(), Rejection> {
+    fn check_path(
+        &self,
+        path: &[&X509Certificate<'_>],
+        anchor: &X509Certificate<'_>,
+        work_left: &mut usize,
+    ) -> Result<(), Rejection> {
+        // Each authority looks at the subjects and issuers below it.
+        let name_bytes: usize = path.iter().map(|of| of.subject().as_raw().len() + of.issuer().as_raw().len()).sum();
+        *work_left = work_left.checked_sub(path.len() * name_bytes * DIRECTORY_BYTE_WORK).ok_or_else(too_much_work)?;
         check_anchor(anchor)?;
         path.last().map_or(Ok(()), |first| check_anchor_id(first, anchor))?;
         // DIFFERS: Java ignores the name constraints of an authority in the trust store. Zwirn enforces them, except on a client's
         // common name.
-        self.check_names(anchor, path, CommonName::Ignored)?;
+        self.check_names(anchor, path, CommonName::Ignored, work_left)?;
         let mut policies = Policies::new();
         for (depth, certificate) in path.iter().enumerate().rev() {
             check_understood(certificate)?;
@@ -187,7 +203,7 @@ impl PathBuilder<'_> {
                 .map_err(|what| Rejection::Invalid(describe(certificate, what)))?;
             if depth > 0 {
                 check_authority(certificate, path[1..depth].iter().filter(|other| !is_self_issued(other)).count())?;
-                self.check_names(certificate, &path[..depth], CommonName::IfHost)?;
+                self.check_names(certificate, &path[..depth], CommonName::IfHost, work_left)?;
             }
         }
         self.check_purpose(path)?;
@@ -211,6 +227,7 @@ impl PathBuilder<'_> {
         authority: &X509Certificate<'_>,
         below: &[&X509Certificate<'_>],
         common_name: CommonName,
+        work_left: &mut usize,
     ) -> Result<(), Rejection> {
         let Some(constraints) = NameConstraints::of(authority) else {
             return Err(Rejection::Invalid(describe(authority, "has malformed name constraints")));
@@ -221,7 +238,7 @@ impl PathBuilder<'_> {
                 (0, Purpose::Server) => CommonName::OfServer,
                 _ => common_name,
             };
-            if !is_exempt && !constraints.permit(certificate, rule) {
+            if !is_exempt && !constraints.permit(certificate, rule, work_left).ok_or_else(too_much_work)? {
                 let what = format!("violates the name constraints of {}", rfc_2253(authority.subject()));
                 return Err(Rejection::Invalid(describe(certificate, &what)));
             }
@@ -244,6 +261,10 @@ impl PathBuilder<'_> {
         }
         Ok(())
     }
+}
+
+fn too_much_work() -> Rejection {
+    Rejection::Unsupported("the names and name constraints of the certificate chain are too long to compare".to_owned())
 }
 
 pub fn describe(certificate: &X509Certificate<'_>, what: &str) -> String {

@@ -13,6 +13,8 @@ use crate::name::{self, CanonicalName};
 
 /// Bounds the product of names and constraints, both of which a peer chooses.
 const COMPARISONS_MAX: usize = 50_000;
+/// A byte of a directory name counts as this much work, because each comparison normalizes it.
+pub const DIRECTORY_BYTE_WORK: usize = 8;
 
 /// When a certificate's common name counts as a host.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,14 +59,14 @@ impl<'a> NameConstraints<'a> {
         Some(out)
     }
 
-    /// Whether every name of `certificate` satisfies the constraints.
+    /// Whether every name of `certificate` satisfies the constraints. Returns `None` if the comparisons exceed `work_left`.
     // DIFFERS: Java can refuse a chain in which two authorities permit disjoint names of a type, even if no certificate has such
     // a name, and can accept one by dropping a permitted subtree that is also excluded. Zwirn applies the name constraints of
     // each authority separately.
-    pub fn permit(&self, certificate: &X509Certificate<'_>, rule: CommonName) -> bool {
+    pub fn permit(&self, certificate: &X509Certificate<'_>, rule: CommonName, work_left: &mut usize) -> Option<bool> {
         let count = self.permitted.len() + self.excluded.len();
         if count == 0 {
-            return true;
+            return Some(true);
         }
         let subject = certificate.subject();
         let mut names = alternative_names(certificate).to_vec();
@@ -84,7 +86,13 @@ impl<'a> NameConstraints<'a> {
         let are_well_formed = names.iter().all(is_well_formed);
         names.extend(emails.iter().map(|email| GeneralName::RFC822Name(email)));
         names.extend(subject.iter_rdn().next().map(|_| GeneralName::DirectoryName(subject.clone())));
-        are_well_formed && names.len() * count <= COMPARISONS_MAX && names.iter().all(|name| self.permit_name(name))
+        if !are_well_formed || names.len() * count > COMPARISONS_MAX {
+            return Some(false);
+        }
+        let bases = || self.permitted.iter().chain(&self.excluded);
+        let work = names.iter().flat_map(|name| bases().map(move |base| comparison_work(name, base))).sum();
+        *work_left = work_left.checked_sub(work)?;
+        Some(names.iter().all(|name| self.permit_name(name)))
     }
 
     fn permit_name(&self, name: &GeneralName<'_>) -> bool {
@@ -92,6 +100,17 @@ impl<'a> NameConstraints<'a> {
         (permitted.peek().is_none() || permitted.any(|relation| relation == Relation::Inside))
             && self.excluded.iter().filter_map(|base| relate(name, base)).all(|found| found == Relation::Outside)
     }
+}
+
+/// The bytes that [`relate`] looks at.
+fn comparison_work(name: &GeneralName<'_>, base: &GeneralName<'_>) -> usize {
+    let work = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(text) | GeneralName::RFC822Name(text) | GeneralName::URI(text) => text.len(),
+        GeneralName::IPAddress(bytes) => bytes.len(),
+        GeneralName::DirectoryName(name) => DIRECTORY_BYTE_WORK * name.as_raw().len(),
+        _ => 1,
+    };
+    if std::mem::discriminant(name) == std::mem::discriminant(base) { work(name) + work(base) } else { 1 }
 }
 
 /// Returns the bytes of an IP address. Like Java, it reads `10.1` and `010.0.0.1` as 10.0.0.1.
@@ -238,8 +257,19 @@ mod tests {
             let der = certificate(common_name, &subtree);
             let certificate = crate::certificate::parse(&der).expect("it is valid");
             let verdict = NameConstraints::of(&certificate)
-                .map(|constraints| constraints.permit(&certificate, CommonName::IfHost));
+                .and_then(|constraints| constraints.permit(&certificate, CommonName::IfHost, &mut 1_000));
             assert_eq!(verdict, is_permitted, "{common_name}");
         }
+    }
+
+    #[test]
+    fn comparisons_of_long_names_use_up_the_work_of_a_chain() {
+        let common_name = element(0x30, &[&element(0x06, &[&[0x55, 4, 3]]), &element(0x0c, &[b"y"])]);
+        let subtree = element(0xa4, &[&element(0x30, &[&element(0x31, &[&common_name])])]);
+        let der = certificate(&"x".repeat(10_000), &subtree);
+        let (certificate, mut work_left) = (crate::certificate::parse(&der).expect("it is valid"), 100_000);
+        let constraints = NameConstraints::of(&certificate).expect("they are valid");
+        let verdicts = [(); 2].map(|()| constraints.permit(&certificate, CommonName::Ignored, &mut work_left));
+        assert_eq!(verdicts, [Some(false), None]);
     }
 }
