@@ -146,6 +146,12 @@ impl ResponseMemory {
             || (batch_bytes > Self::small_batch_bytes(config) && without_largest() > 2 * share)
     }
 
+    /// Whether the client is among the largest ones while the share is exceeded. One that holds nothing never is.
+    pub(crate) fn holds_too_much(&self, client: ClientKey, config: &NodeConfig) -> bool {
+        let share = MemoryBudget::of(config).responses();
+        self.total() > share && self.held_by(client) > self.fair_level(share)
+    }
+
     /// Returns the most that each client may keep for all to fit into `limit`. The clients below it lose nothing.
     pub fn fair_level(&self, limit: usize) -> usize {
         let Holders { ledger, by_size } = &*self.holders.lock();

@@ -154,14 +154,10 @@ impl Reads {
             self.throttled_until_ms = (wait_ms > 0).then_some(world.now.mono_ms + wait_ms);
         }
         let has_room = |client| self.running.values().filter(|job| job.client == Some(client)).count() < jobs_max;
-        let lacks_memory = |read: &Read| {
-            (read.request.is_for_fetch || read.batch_bytes > 0)
-                && world.responses.is_used_up(read.payer(), read.batch_bytes, world.config)
-        };
         let may_begin = |read: &Read| match read.record_query() {
             None => true,
             Some(_) if self.throttled_until_ms.is_some() => false,
-            Some(_) if lacks_memory(read) => {
+            Some(_) if world.responses.is_used_up(read.payer(), read.batch_bytes, world.config) => {
                 self.retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS);
                 false
             }

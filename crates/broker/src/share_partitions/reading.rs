@@ -282,8 +282,8 @@ impl SharePartitions {
         replicas: &mut Replicas,
         world: &World<'_>,
     ) -> Result<ReadProgress, ErrorCode> {
-        let client = budget.client;
-        let lacks_memory = |batch_bytes| world.responses.is_used_up(client, batch_bytes, world.config);
+        // The read has waited for its turn and its memory. Waiting for other clients again would lose its window.
+        let lacks_memory = || world.responses.holds_too_much(budget.client, world.config);
         loop {
             self.visits += 1;
             let partition = replicas.leader_for_reads(key.0, world.image)?;
@@ -299,14 +299,12 @@ impl SharePartitions {
             let needs_remote_read = window.is_none() && partition.log().remote_head().contains(&offset);
             drop(partition);
             // A window that nobody can take would only push out the others.
-            if needs_remote_read && lacks_memory(0) {
+            if needs_remote_read && lacks_memory() {
                 return Ok(ReadProgress::NoMemory);
             }
             let latest;
             let (plan, batches) = match window {
-                Some((plan, [first, ..]))
-                    if plan.memory() > COPY_BYTES_MAX as usize && lacks_memory(first.bytes as usize) =>
-                {
+                Some((plan, _)) if plan.memory() > COPY_BYTES_MAX as usize && lacks_memory() => {
                     return Ok(ReadProgress::NoMemory);
                 }
                 Some(found) => found,

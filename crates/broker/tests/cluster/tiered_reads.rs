@@ -202,6 +202,20 @@ fn a_share_consumer_acquires_no_remote_records_while_its_client_has_used_up_the_
     assert!((0..3).all(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches.is_empty()));
     drop(unread);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
+    // The next read takes its turn among twenty other clients, and its records then wait for none of them.
+    let crowd = || {
+        Vec::from_iter((2..22).map(|host| {
+            let mut unread = broker::Charge::default();
+            unread.set(&memory, broker::ClientKey::of(None, [127, 0, 0, host].into()), 2 << 20);
+            unread
+        }))
+    };
+    let unread = crowd();
+    assert!(cluster.share_fetch(&mut consumer, 1, &[]).batches.is_empty());
+    drop(unread);
+    cluster.run(50);
+    let _unread = crowd();
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [1]);
 }
 
 /// The topic's limit no longer allows the stored batches.

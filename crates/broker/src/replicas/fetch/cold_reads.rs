@@ -82,7 +82,7 @@ pub(crate) struct RemoteRead {
     pub key: PartitionKey,
     pub query: RemoteQuery,
     pub client: ClientKey,
-    /// Only a fetch's reads wait for their client's memory. A share partition's read serves all members of its group.
+    /// Only a fetch's reads wait for their own client's responses. A share partition's read serves all members of its group.
     pub is_for_fetch: bool,
 }
 
