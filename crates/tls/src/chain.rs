@@ -20,7 +20,7 @@ const PATH_INTERMEDIATES_MAX: usize = 5;
 /// These three bound the work that a peer can cause before it is authenticated.
 const SENT_INTERMEDIATES_MAX: usize = 32;
 const SIGNATURE_CHECKS_MAX: usize = 32;
-/// The bytes of names that all paths of a chain may compare, which takes about 50 ms.
+/// The bytes of names that all paths of a chain may compare.
 const NAME_WORK_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

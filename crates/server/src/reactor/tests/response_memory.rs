@@ -75,7 +75,7 @@ fn random_readers_keep_the_limits_and_a_client_with_its_fair_part_loses_nothing(
             is_open
         });
         assert_eq!(memory.total(), readers.iter().map(|(.., bytes, _)| bytes).sum::<usize>());
-        assert!(memory.total() <= 2 * SHARE + SHARE / 2 + 2 * BYTES_MAX);
+        assert!(memory.total() <= 2 * SHARE + 2 * BYTES_MAX);
         if rng.u8(..3) == 0 {
             let (_, (thread, token), ..) = readers.swap_remove(rng.usize(..readers.len()));
             fixture.on(thread).cx.close_all([token]);
