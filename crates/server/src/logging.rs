@@ -216,3 +216,21 @@ impl Visit for Fields {
         };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_client_id_cannot_start_a_line_or_reverse_one() {
+        let path = std::env::temp_dir().join(format!("zwirn-log-line-{}", std::process::id()));
+        let file = Arc::new(std::fs::File::create(&path).expect("is created"));
+        let subscriber = tracing_subscriber::fmt().with_writer(file).event_format(Line).finish();
+        tracing::subscriber::with_default(subscriber, || tracing::warn!(client = "a\nb\u{202e}c", "refused"));
+        let text = std::fs::read_to_string(&path).expect("is read");
+        std::fs::remove_file(&path).expect("is removed");
+        assert!(text.ends_with("] WARN refused client=a\\nb\\u{202e}c (server::logging::tests)\n"), "{text}");
+    }
+}

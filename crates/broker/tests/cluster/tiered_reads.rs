@@ -12,6 +12,14 @@ fn has_remote_records(cluster: &mut Cluster, (topic, offset): (Uuid, i64), local
     response.responses[0].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty())
 }
 
+/// Charges the memory for responses to the client at 127.0.0.`host`. The cluster's own clients are at host 1.
+fn unread_responses(cluster: &mut Cluster, node: i32, host: u8, mib: usize) -> broker::Charge {
+    let client = broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, host].into());
+    let mut unread = broker::Charge::default();
+    unread.set(cluster.node(node).expect("runs").response_memory(), client, mib << 20);
+    unread
+}
+
 #[test]
 fn an_unreadable_partition_does_not_use_up_a_fetch_every_time() {
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
@@ -142,12 +150,9 @@ fn records_are_not_loaded_for_a_client_that_has_used_up_the_memory_for_responses
     cluster.produce_somewhere(PartitionKey::new(local, 0), &"x".repeat(50_000));
     cluster.run(30_000);
     let memory = cluster.node(leader).expect("runs").response_memory().clone();
-    let anonymous = security::Principal::anonymous();
-    let [own, other] = [1, 2].map(|host| broker::ClientKey::of(Some(&anonymous), [127, 0, 0, host].into()));
     for topic in [remote, local] {
-        let waits = [other, own].map(|holder| {
-            let (mut unread, conn) = (broker::Charge::default(), cluster.connect(leader, 0));
-            unread.set(&memory, holder, 40 << 20);
+        let waits = [2, 1].map(|host| {
+            let (unread, conn) = (unread_responses(&mut cluster, leader, host, 40), cluster.connect(leader, 0));
             let frame = encode_request(ApiKey::Fetch, 17, 0, None, &fetch_request(topic, 0)).expect("encodes");
             cluster.send_frame(leader, conn, frame[4..].to_vec());
             cluster.run(2_000);
@@ -171,13 +176,7 @@ fn a_fetch_that_holds_records_is_answered_when_its_other_reads_lack_memory() {
     let local = cluster.create_topic_on(&[leader], "local");
     cluster.produce_somewhere(PartitionKey::new(local, 0), &"x".repeat(50_000));
     cluster.run(30_000);
-    let memory = cluster.node(leader).expect("runs").response_memory().clone();
-    let mut unread = broker::Charge::default();
-    unread.set(
-        &memory,
-        broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, 1].into()),
-        40 << 20,
-    );
+    let _unread = unread_responses(&mut cluster, leader, 1, 40);
     let mut both = fetch_request(local, 0);
     both.topics.extend(fetch_request(remote, 0).topics);
     let begun_ms = cluster.now.mono_ms;
@@ -192,29 +191,17 @@ fn a_share_consumer_acquires_no_remote_records_while_its_client_has_used_up_the_
     (0..3).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &"x".repeat(50_000)));
     cluster.await_local_start(topic, 2);
     let (leader, mut consumer) = (cluster.leader(topic), cluster.share_consumer("a", topic));
-    let (memory, mut unread) =
-        (cluster.node(leader).expect("runs").response_memory().clone(), broker::Charge::default());
-    unread.set(
-        &memory,
-        broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, 1].into()),
-        40 << 20,
-    );
+    let unread = unread_responses(&mut cluster, leader, 1, 40);
     assert!((0..3).all(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches.is_empty()));
     drop(unread);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
     // The next read takes its turn among twenty other clients, and its records then wait for none of them.
-    let crowd = || {
-        Vec::from_iter((2..22).map(|host| {
-            let mut unread = broker::Charge::default();
-            unread.set(&memory, broker::ClientKey::of(None, [127, 0, 0, host].into()), 2 << 20);
-            unread
-        }))
-    };
-    let unread = crowd();
+    let crowd = |cluster: &mut Cluster| Vec::from_iter((2..22).map(|host| unread_responses(cluster, leader, host, 2)));
+    let unread = crowd(&mut cluster);
     assert!(cluster.share_fetch(&mut consumer, 1, &[]).batches.is_empty());
     drop(unread);
     cluster.run(50);
-    let _unread = crowd();
+    let _unread = crowd(&mut cluster);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [1]);
 }
 
@@ -233,11 +220,7 @@ fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {
     cluster.set("max.message.bytes", "1000");
     let leader = cluster.leader(topic);
     let memory = cluster.node(leader).expect("runs").response_memory().clone();
-    let unread = [2, 3, 4].map(|host| {
-        let mut unread = broker::Charge::default();
-        unread.set(&memory, broker::ClientKey::of(None, [127, 0, 0, host].into()), 40 << 20);
-        unread
-    });
+    let unread = [2, 3, 4].map(|host| unread_responses(&mut cluster, leader, host, 40));
     assert!(cluster.ask(leader, ApiKey::Fetch, 17, &fetch_request(topic, 0)).len() > 200_000);
     let (conn, frame) =
         (cluster.connect(leader, 0), encode_request(ApiKey::Fetch, 17, 0, None, &fetch_request(topic, 1)));
