@@ -156,7 +156,7 @@ impl Judge<'_> {
 
 /// Returns the first ACL that denies the operation, or else the first that allows it.
 #[inline]
-pub(super) fn deciding_acl<'a>(
+fn deciding_acl<'a>(
     held: impl Iterator<Item = &'a PrincipalAcls>,
     address: IpAddr,
     operation: Operation,
@@ -165,15 +165,20 @@ pub(super) fn deciding_acl<'a>(
 ) -> Option<&'a Arc<Acl>> {
     let mut allowing = None;
     for acl in held.flat_map(|held| held.covering_from(address, resource_type, name)) {
-        let is_denial = acl.permission != Permission::Allow as i8;
-        if is_denial && covers_operation(acl, operation) {
-            return Some(acl);
-        }
-        if !is_denial && allowing.is_none() && (covers_operation(acl, operation) || implies(acl.operation, operation)) {
-            allowing = Some(acl);
+        match effect_of(acl, operation) {
+            Some(false) => return Some(acl),
+            Some(true) => _ = allowing.get_or_insert(acl),
+            None => {}
         }
     }
     allowing
+}
+
+/// Whether the ACL allows or denies the operation, if it has a say.
+#[inline]
+pub(super) fn effect_of(acl: &Acl, operation: Operation) -> Option<bool> {
+    let allows = acl.permission == Permission::Allow as i8;
+    (covers_operation(acl, operation) || (allows && implies(acl.operation, operation))).then_some(allows)
 }
 
 fn covers_operation(acl: &Acl, operation: Operation) -> bool {

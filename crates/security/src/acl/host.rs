@@ -53,16 +53,21 @@ impl Host {
         }
     }
 
-    /// Returns the addresses at which [`Host::covers`] changes: the first one of the network, and the first one after it.
-    pub(super) fn bounds(&self) -> impl Iterator<Item = IpAddr> {
-        self.network.into_iter().flat_map(|Network { address, prefix_bits }| match address {
+    /// Returns the first address that this covers, and the first one after those. IPv6 follows IPv4.
+    pub(super) fn range(&self) -> Option<(IpAddr, Option<IpAddr>)> {
+        let Some(Network { address, prefix_bits }) = self.network else {
+            return (self.text == WILDCARD).then_some((Ipv4Addr::UNSPECIFIED.into(), None));
+        };
+        Some(match address {
             IpAddr::V4(address) => {
                 let (bits, rest) = (address.to_bits(), u32::MAX.checked_shr(prefix_bits).unwrap_or(0));
-                [bits & !rest, (bits | rest).wrapping_add(1)].map(|bits| IpAddr::V4(Ipv4Addr::from_bits(bits)))
+                let end = (bits | rest).checked_add(1).map(|bits| Ipv4Addr::from_bits(bits).into());
+                (Ipv4Addr::from_bits(bits & !rest).into(), end.or(Some(Ipv6Addr::UNSPECIFIED.into())))
             }
             IpAddr::V6(address) => {
                 let (bits, rest) = (address.to_bits(), u128::MAX.checked_shr(prefix_bits).unwrap_or(0));
-                [bits & !rest, (bits | rest).wrapping_add(1)].map(|bits| IpAddr::V6(Ipv6Addr::from_bits(bits)))
+                let end = (bits | rest).checked_add(1).map(|bits| Ipv6Addr::from_bits(bits).into());
+                (Ipv6Addr::from_bits(bits & !rest).into(), end)
             }
         })
     }

@@ -1,11 +1,11 @@
-//! Searches all possible callers for one with a combination of rights. The time is linear in the number of ACLs.
+//! Searches all possible callers for one with a combination of rights. The time is that of sorting the ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
-use super::authorizer::deciding_acl;
+use super::authorizer::effect_of;
 use super::index::PrincipalAcls;
-use super::{AclIndex, Authorizer, EVERYBODY, Operation, Permission, ResourceType};
+use super::{AclIndex, Authorizer, EVERYBODY, Operation, ResourceType};
 use crate::Principal;
 
 /// An operation on a named resource.
@@ -38,17 +38,24 @@ fn effects_by_address<const N: usize>(
     acls: Option<&PrincipalAcls>,
     rights: [Right<'_>; N],
 ) -> Vec<(IpAddr, Effects<N>)> {
-    let mut bounds = vec![IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
-    for (acls, (_, kind, name)) in rights.iter().filter_map(|right| Some((acls?, right))) {
-        bounds.extend(acls.covering(*kind as i8, name).flat_map(|acl| acl.host.bounds()));
+    // Each ACL adds one to the denials or the permissions of a right at its first address, and removes it after its last one.
+    let mut changes = Vec::new();
+    for (right, (operation, kind, name)) in rights.into_iter().enumerate() {
+        for acl in acls.into_iter().flat_map(|acls| acls.covering(kind as i8, name)) {
+            let Some((allows, (start, end))) = effect_of(acl, operation).zip(acl.host.range()) else { continue };
+            changes.push((start, right, allows, 1));
+            changes.extend(end.map(|end| (end, right, allows, -1)));
+        }
     }
-    bounds.sort_unstable();
-    bounds.dedup();
-    let effect = |address, (operation, kind, name): Right<'_>| {
-        let acl = deciding_acl(acls.into_iter(), address, operation, kind as i8, name)?;
-        Some(acl.permission == Permission::Allow as i8)
-    };
-    bounds.into_iter().map(|address| (address, rights.map(|right| effect(address, right)))).collect()
+    changes.sort_unstable_by_key(|(address, ..)| *address);
+    let (mut counts, mut ranges) = ([[0_i32; 2]; N], vec![(IpAddr::V4(Ipv4Addr::UNSPECIFIED), [None; N])]);
+    for (address, right, allows, change) in changes {
+        counts[right][usize::from(allows)] += change;
+        ranges.pop_if(|(start, _)| *start == address);
+        ranges
+            .push((address, counts.map(|[denials, permissions]| (denials + permissions > 0).then_some(denials == 0))));
+    }
+    ranges
 }
 
 /// Evaluates the ACLs for `User:*` once, instead of again for each principal.

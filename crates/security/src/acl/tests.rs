@@ -195,6 +195,8 @@ fn the_search_for_a_principal_considers_wildcards_denials_and_hosts() {
         (&["+User:a WRITE x", "+User:a READ y@10.0.0.0/9", "-User:a READ y@10.0.0.0/8"], false, None),
         (&["+User:a WRITE x", "+User:a READ y", "+User:a READ z@10.0.0.1"], false, Some("User:a")),
         (&["+User:a WRITE x", "+User:a READ y@10.0.0.1", "+User:a READ z@10.0.0.0/8"], false, None),
+        (&["+User:a WRITE x", "+User:a READ y", "+User:a READ z@0.0.0.0/0"], false, Some("User:a")),
+        (&["+User:a WRITE x", "+User:a READ y", "+User:a READ z@0.0.0.0/0", "+User:a READ z@::/0"], false, None),
         (&[], true, None),
         (&["+User:a READ z"], true, Some("User:*")),
     ] {
