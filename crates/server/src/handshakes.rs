@@ -1,9 +1,8 @@
 //! Orders TLS handshakes when more clients connect than the CPUs can serve.
 //!
-//! Handshakes that have begun go before new ones. Otherwise none would finish until all had begun, and in a large crowd
-//! every client would time out. Only a few are with the workers at a time. The others wait here, where they can be
-//! ordered and where a client that leaves costs nothing. A peer cannot keep the priority for long, because a step needs a
-//! complete record and a handshake has few steps.
+//! Handshakes that have begun get most turns. Otherwise none would finish until all had begun, and in a large crowd
+//! every client would time out. They do not get all turns, because one peer can begin thousands. Only a few are with the
+//! workers at a time. The others wait here, where they can be ordered and where a client that leaves costs nothing.
 
 use std::net::IpAddr;
 
@@ -73,7 +72,7 @@ fn complete_bytes(bytes: &[u8]) -> usize {
     }
 }
 
-/// The priority of a handshake, highest first.
+/// The queue of a handshake.
 #[derive(Clone, Copy, Debug)]
 pub enum Rank {
     /// The server has answered the hello, and that work should not be wasted.
@@ -83,17 +82,22 @@ pub enum Rank {
     Other,
 }
 
+/// The order in which the queues take turns. A handshake has up to two steps after its hello, so those that have begun do not pile up.
+const TURNS: [Rank; 6] = [Rank::Answered, Rank::Answered, Rank::OfCluster, Rank::Answered, Rank::Answered, Rank::Other];
+
 /// `S` is a [`Session`].
 pub struct Handshakes<S = Box<Session>> {
     /// There is one queue for each rank.
     waiting: [AddressQueue<u64, (Token, S)>; 3],
+    /// The latest position in [`TURNS`].
+    turn: usize,
     arrivals: u64,
     at_work: usize,
 }
 
 impl<S> Default for Handshakes<S> {
     fn default() -> Self {
-        Self { waiting: Default::default(), arrivals: 0, at_work: 0 }
+        Self { waiting: Default::default(), turn: 0, arrivals: 0, at_work: 0 }
     }
 }
 
@@ -108,7 +112,10 @@ impl<S> Handshakes<S> {
         if self.at_work >= AT_WORK_MAX {
             return None;
         }
-        self.waiting.iter_mut().find_map(AddressQueue::pop)
+        (0..TURNS.len()).find_map(|_| {
+            self.turn = (self.turn + 1) % TURNS.len();
+            self.waiting[TURNS[self.turn] as usize].pop()
+        })
     }
 
     /// Counts a handshake that was given to a worker.
@@ -151,6 +158,16 @@ mod tests {
             let is_in = order.iter().rposition(|other| *other == client).expect("all are");
             let begun = order[..is_in].iter().collect::<std::collections::BTreeSet<_>>().len();
             assert!(begun <= client + 1 + AT_WORK_MAX, "{client} is in when {begun} have begun");
+        }
+    }
+
+    #[test]
+    fn a_crowd_of_any_rank_leaves_turns_to_another_address() {
+        for (crowd, rank) in TURNS.into_iter().flat_map(|crowd| TURNS.map(|rank| (crowd, rank))) {
+            let mut handshakes = Handshakes::default();
+            (1..100).for_each(|client| handshakes.wait(Token(client), (), [10, 0, 0, 1].into(), crowd));
+            handshakes.wait(Token(0), (), [10, 0, 0, 2].into(), rank);
+            assert!((0..TURNS.len()).any(|_| handshakes.next() == Some((Token(0), ()))), "{rank:?} beside {crowd:?}");
         }
     }
 
