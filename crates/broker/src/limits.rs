@@ -250,7 +250,7 @@ impl ClientKey {
 
     /// A share partition's read serves all members of its group, so it must not wait for the responses of the client that began it.
     pub(crate) fn for_share_reads(self) -> ClientKey {
-        ClientKey(!self.0)
+        if self.is_internal() { self } else { ClientKey(!self.0) }
     }
 
     /// Whether this stands for the node's own work.

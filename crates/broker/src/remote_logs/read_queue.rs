@@ -54,11 +54,7 @@ impl Read {
 
     /// The account in the memory for responses that the read uses. Dead letters have their own budget.
     pub fn payer(&self) -> ClientKey {
-        if self.request.is_for_fetch || self.is_for_dead_letters() {
-            self.request.client
-        } else {
-            self.request.client.for_share_reads()
-        }
+        if self.request.is_for_fetch { self.request.client } else { self.request.client.for_share_reads() }
     }
 
     pub fn is_awaited(&self, replicas: &Replicas) -> bool {

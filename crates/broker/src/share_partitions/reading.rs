@@ -60,6 +60,8 @@ struct Window {
     records: LoadedRecords,
     batches: Vec<LogBatch>,
     expires_ms: i64,
+    /// The read has waited for the memory of one copy of its records. Deliveries have not used this much of it yet.
+    admitted_bytes: u32,
 }
 
 /// Bounds the memory of all windows. A window counts until its expiry, even if it is replaced earlier.
@@ -137,6 +139,12 @@ impl LogReader {
     pub fn awaited_until_ms(&self, now_ms: i64) -> Option<i64> {
         let wait_ms = (DISK_WAIT_MS + 2 * self.unused_read_ms).min(TURN_WAIT_MAX_MS);
         (self.is_busy() && self.is_overdue(now_ms)).then_some(self.read_since_ms + wait_ms)
+    }
+
+    fn on_delivery(&mut self, bytes: u32, now_ms: i64) {
+        (self.delivered_ms, self.unused_read_ms) = (Some(now_ms), 0);
+        self.window_bytes = bytes.saturating_mul(WINDOW_DELIVERIES).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        self.window.iter_mut().for_each(|window| window.admitted_bytes = window.admitted_bytes.saturating_sub(bytes));
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -282,8 +290,7 @@ impl SharePartitions {
         replicas: &mut Replicas,
         world: &World<'_>,
     ) -> Result<ReadProgress, ErrorCode> {
-        // The read has waited for its turn and its memory. Waiting for other clients again would lose its window.
-        let lacks_memory = || world.responses.holds_too_much(budget.client, world.config);
+        let holds_too_much = || world.responses.holds_too_much(budget.client, world.config);
         loop {
             self.visits += 1;
             let partition = replicas.leader_for_reads(key.0, world.image)?;
@@ -299,12 +306,17 @@ impl SharePartitions {
             let needs_remote_read = window.is_none() && partition.log().remote_head().contains(&offset);
             drop(partition);
             // A window that nobody can take would only push out the others.
-            if needs_remote_read && lacks_memory() {
+            if needs_remote_read && holds_too_much() {
                 return Ok(ReadProgress::NoMemory);
             }
+            // A window would be lost if its first copy waited for other clients again. Members that share a batch need further ones.
+            let lacks_memory = |batch: &LogBatch| match reader.window.as_ref() {
+                Some(window) if batch.bytes <= window.admitted_bytes => holds_too_much(),
+                _ => world.responses.is_used_up(budget.client, batch.bytes as usize, world.config),
+            };
             let latest;
             let (plan, batches) = match window {
-                Some((plan, _)) if plan.memory() > COPY_BYTES_MAX as usize && lacks_memory() => {
+                Some((plan, [first, ..])) if plan.memory() > COPY_BYTES_MAX as usize && lacks_memory(first) => {
                     return Ok(ReadProgress::NoMemory);
                 }
                 Some(found) => found,
@@ -331,9 +343,7 @@ impl SharePartitions {
                 continue;
             };
             let records = slice(plan, batches, OffsetRange::new(first.offsets.start, last.offsets.end));
-            (reader.delivered_ms, reader.unused_read_ms) = (Some(world.now.mono_ms), 0);
-            reader.window_bytes =
-                records.len.saturating_mul(WINDOW_DELIVERIES).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+            reader.on_delivery(records.len, world.now.mono_ms);
             self.partitions.entry(key).and_modify(|cached| cached.note_delivery(&acquired, world.now.mono_ms));
             self.take_outputs(key, None, world);
             return Ok(ReadProgress::Delivered(Delivery { acquired, records }));
@@ -389,7 +399,8 @@ impl SharePartitions {
                 let bytes =
                     size_of::<Window>() + size_of_val(&batches[..]) + records.plan.loaded.as_ref().map_or(0, Vec::len);
                 self.window_memory.add(key, now_ms + WINDOW_MS, bytes);
-                reader.window = Some(Window { records, batches, expires_ms: now_ms + WINDOW_MS });
+                let admitted_bytes = records.plan.len;
+                reader.window = Some(Window { records, batches, expires_ms: now_ms + WINDOW_MS, admitted_bytes });
                 reader.unused_read_ms = now_ms - reader.read_since_ms;
             }
             Ok(_) => (reader.retry_ms, reader.overtaken_ms) = (Some(now_ms + RETRY_MS), Some(now_ms)),

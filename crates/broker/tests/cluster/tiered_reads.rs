@@ -205,6 +205,21 @@ fn a_share_consumer_acquires_no_remote_records_while_its_client_has_used_up_the_
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [1]);
 }
 
+#[test]
+fn a_second_copy_of_a_remote_batch_for_a_share_group_waits_for_memory() {
+    let settings = format!("{SETTINGS}zwirn.memory.max.bytes=268435456\n");
+    let configs = [TIERED[0], ("internal.segment.bytes", "60000"), TIERED[2]];
+    let (mut cluster, topic) = share_fetch::queue_with(3, &settings, 1, &configs);
+    (0..2).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &"x".repeat(50_000)));
+    cluster.await_local_start(topic, 1);
+    let (leader, mut consumer) = (cluster.leader(topic), cluster.share_consumer("a", topic));
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
+    let unread = Vec::from_iter((2..22).map(|host| unread_responses(&mut cluster, leader, host, 2)));
+    assert!(cluster.share_fetch(&mut consumer, 1, &[(0, 0, share_fetch::RELEASE)]).batches.is_empty());
+    drop(unread);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
+}
+
 /// The topic's limit no longer allows the stored batches.
 #[test]
 fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {

@@ -123,8 +123,10 @@ impl ReadQueue {
             let queues = if is_search { &self.searches } else { &self.reads };
             let turns = queues.iter().filter_map(|(client, queue)| {
                 let turn = Some(Turn { client, is_search }).filter(may_begin)?;
-                let fetches_wait = self.keeps_records && lacks_memory(client);
-                Some((turn, queue.iter().position(|operation| !(operation.is_for_fetch && fetches_wait))?))
+                let [fetches_wait, others_wait] = [client, client.for_share_reads()]
+                    .map(|payer| self.keeps_records && !is_search && lacks_memory(payer));
+                let waits = |of: &QueuedOperation| if of.is_for_fetch { fetches_wait } else { others_wait };
+                Some((turn, queue.iter().position(|operation| !waits(operation))?))
             });
             turns.min_by_key(|(turn, _)| readers_of(turn))
         };
@@ -230,13 +232,15 @@ mod tests {
     }
 
     #[test]
-    fn only_fetches_wait_for_the_memory_of_their_client() {
+    fn fetches_and_share_reads_wait_for_the_memory_of_separate_accounts() {
         let mut queue = ReadQueue { keeps_records: true, ..ReadQueue::default() };
         queue.add(client(1), 1, fetch());
         queue.reads.update(client(1), |of| of.push_back(QueuedOperation { id: 2, is_for_fetch: false }));
         queue.waiting.insert(2, Vec::new());
-        let begun = [true, true, false].map(|is_used_up| queue.begin_step(|_| is_used_up).map(|step| step.operation));
-        assert_eq!(begun, [Some(2), None, Some(1)]);
+        let accounts = [client(1), client(1).for_share_reads()];
+        let begun = [2, 1, 1, 0]
+            .map(|full| queue.begin_step(|payer| accounts[..full].contains(&payer)).map(|step| step.operation));
+        assert_eq!(begun, [None, Some(2), None, Some(1)]);
     }
 
     #[test]
