@@ -1,9 +1,11 @@
 //! Matches a client's regular expression against names. That can take a second, so a worker does it.
 
 use coordinator::Pattern;
+use metadata::WholeMatch;
 
 /// The time of regex-lite grows with the bytes of its automaton times the bytes of the text. This product takes a few seconds.
 const WORK_MAX: usize = 8 << 30;
+const AUTOMATON_BYTES_MAX: usize = 10 << 20;
 
 pub struct PatternMatch {
     pattern: String,
@@ -22,11 +24,10 @@ impl PatternMatch {
         let (usual, others): (Vec<&str>, Vec<&str>) =
             self.names.iter().map(String::as_str).partition(|name| Pattern::fits(name));
         let mut matching = Pattern::compile(&self.pattern).ok()?.matching(usual.into_iter())?;
-        let whole = format!("^(?:{})$", self.pattern);
-        if !others.is_empty() && regex_lite::Regex::new(&whole).is_ok() {
-            let size_limit = WORK_MAX / others.iter().map(|name| name.len()).sum::<usize>();
-            let of_others = regex_lite::RegexBuilder::new(&whole).size_limit(size_limit).build().ok()?;
-            matching.extend(others.into_iter().filter(|name| of_others.is_match(name)));
+        if !others.is_empty() && WholeMatch::new(&self.pattern, AUTOMATON_BYTES_MAX).is_ok() {
+            let bytes_max = WORK_MAX / others.iter().map(|name| name.len()).sum::<usize>();
+            let of_others = WholeMatch::new(&self.pattern, bytes_max).ok()?;
+            matching.extend(others.into_iter().filter(|name| of_others.matches(name)));
         }
         Some(matching.into_iter().map(str::to_owned).collect())
     }

@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use metadata::WholeMatch;
 use metadata::{ConfigResource, MetadataDelta, MetadataImage};
 use protocol::error::ErrorCode;
 use protocol::messages::{ApiVersionsRequest, PushTelemetryRequest};
 use protocol::records::{Compression, Scratch, decompress};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use regex_lite::{Regex, RegexBuilder};
 
 use super::otlp::{self, Point};
 use super::request::client_id;
@@ -58,7 +58,7 @@ struct Subscription {
     metrics: Vec<String>,
     interval_ms: i64,
     /// A client must match all patterns. `None` is a pattern that failed to compile and matches no client.
-    patterns: Vec<(String, Option<Regex>)>,
+    patterns: Vec<(String, Option<WholeMatch>)>,
 }
 
 impl Subscription {
@@ -71,9 +71,7 @@ impl Subscription {
         // As in Kafka, the last pattern for a parameter counts.
         let patterns = matches.iter().filter_map(|item| item.split_once('=')).map(|(param, text)| (param.trim(), text));
         let compile = |(param, pattern): (&str, &str)| {
-            // The whole of the value must match.
-            let mut regex = RegexBuilder::new(&format!("^(?:{})$", pattern.trim()));
-            (param.to_owned(), regex.size_limit(PATTERN_BYTES + 64 * pattern.len()).build().ok())
+            (param.to_owned(), WholeMatch::new(pattern.trim(), PATTERN_BYTES + 64 * pattern.len()).ok())
         };
         let interval = configs.get("interval.ms").and_then(|value| value.trim().parse().ok());
         Self {
@@ -84,8 +82,8 @@ impl Subscription {
     }
 
     fn matches(&self, client: &ClientInfo) -> bool {
-        let fits = |(param, regex): &(String, Option<Regex>)| {
-            regex.as_ref().is_some_and(|regex| regex.is_match(&client.value(param)))
+        let fits = |(param, regex): &(String, Option<WholeMatch>)| {
+            regex.as_ref().is_some_and(|regex| regex.matches(&client.value(param)))
         };
         self.patterns.iter().all(fits)
     }

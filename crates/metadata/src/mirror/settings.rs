@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use regex_lite::Regex;
 use security::acl::{Acl, Permission, ResourceType};
 
+use crate::WholeMatch;
 use crate::config::{client_login, client_protocol, split_host_port, topic_key};
 
 pub const BOOTSTRAP_SERVERS: &str = "bootstrap.servers";
@@ -119,9 +119,12 @@ pub fn listener_name(mirror: &str) -> String {
     format!("zwirn-mirror-{mirror}")
 }
 
+/// The expressions of one list share this much memory, beyond what their length needs.
+const PATTERNS_BYTES: usize = 10 << 20;
+
 /// A comma-separated list of regular expressions, each of which must match a whole name.
 #[derive(Clone, Debug)]
-pub struct Patterns(Vec<Regex>);
+pub struct Patterns(Vec<WholeMatch>);
 
 impl Patterns {
     pub fn parse(text: &str) -> Result<Patterns, String> {
@@ -138,16 +141,17 @@ impl Patterns {
             }
             false
         });
-        let compile = |part: &str| {
-            let whole = Regex::new(part).and_then(|_| Regex::new(&format!("^(?:{part})$")));
+        let parts = Vec::from_iter(parts.map(str::trim).filter(|part| !part.is_empty()));
+        let compile = |part: &&str| {
+            let whole = WholeMatch::new(part, PATTERNS_BYTES / parts.len() + 256 * part.len());
             whole.map_err(|error| format!("{part:?} is not a regular expression: {error}"))
         };
-        parts.map(str::trim).filter(|part| !part.is_empty()).map(compile).collect::<Result<_, _>>().map(Patterns)
+        parts.iter().map(compile).collect::<Result<_, _>>().map(Patterns)
     }
 
     pub fn matches(&self, name: &str) -> bool {
         // The default costs nothing, and also selects names with line breaks.
-        self.0.iter().any(|pattern| pattern.as_str() == "^(?:.*)$" || pattern.is_match(name))
+        self.0.iter().any(|pattern| pattern.is_wildcard() || pattern.matches(name))
     }
 }
 
