@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::streams_group_topology_value::{Subtopology, TopicInfo};
 use protocol::messages::{StreamsGroupTopologyValue, streams_group_heartbeat_request};
 
@@ -66,6 +67,9 @@ impl Topology {
             let names = part.source_topics.iter().chain(&part.source_topic_regex).chain(&part.repartition_sink_topics);
             let internal = part.state_changelog_topics.iter().chain(&part.repartition_source_topics);
             let configs = internal.clone().flat_map(|topic| &topic.topic_configs);
+            // A missing topic also has the request that creates it.
+            let of_internal =
+                internal.clone().map(|topic| size_of_val(topic) + size_of::<CreatableTopic<'_>>() + topic.name.len());
             let texts = names.chain(internal.map(|topic| &topic.name)).chain(configs.flat_map(|c| [&c.key, &c.value]));
             let of_groups = part.copartition_groups.iter().map(|group| {
                 size_of_val(group)
@@ -76,7 +80,7 @@ impl Topology {
             size_of_val(part)
                 + of_text(&part.subtopology_id)
                 + texts.map(of_text).sum::<usize>()
-                + of_groups.sum::<usize>()
+                + of_internal.chain(of_groups).sum::<usize>()
         });
         of_subtopologies.sum()
     }
