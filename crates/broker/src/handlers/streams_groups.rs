@@ -96,9 +96,12 @@ fn check_topics(
     request: &StreamsGroupHeartbeatRequest<'_>,
     coordinators: &mut Coordinators,
 ) -> Result<(), (ErrorCode, Option<String>)> {
-    let Some(topology) = &request.topology else { return Ok(()) };
-    let mut distinct = BTreeSet::new();
-    let topics: Vec<&str> = topics_of!(topology.subtopologies.iter()).filter(|name| distinct.insert(*name)).collect();
+    let is_leaving = request.member_epoch < 0;
+    if request.topology.is_none() && (is_leaving || call.world.config.authorizer.is_none()) {
+        return Ok(());
+    }
+    let (mut distinct, sent) = (BTreeSet::new(), request.topology.iter().flat_map(|topology| &topology.subtopologies));
+    let topics: Vec<&str> = topics_of!(sent).filter(|name| distinct.insert(*name)).collect();
     let invalid = |message: String| Err((ErrorCode::StreamsInvalidTopology, Some(message)));
     if let Some(names) = joined(topics.iter().copied().filter(|name| INTERNAL_TOPICS.contains(name)), ",") {
         return invalid(format!("Use of Kafka internal topics {names} in a Kafka Streams topology is prohibited."));
@@ -107,7 +110,7 @@ fn check_topics(
         return invalid(format!("Topic names {names} are not valid topic names."));
     }
     let rights = call.rights();
-    // DIFFERS: a member that joins with an older topology must be allowed to describe the topics of the group's topology too,
+    // DIFFERS: each heartbeat of a streams group needs the right to describe the topics of the group's topology,
     // because the responses name them. Kafka checks only the topology in the request.
     let shard = coordinators.group_shard(&request.group_id, &call.world);
     let stored = shard.map(|shard| shard.streams_topics(&request.group_id)).unwrap_or_default();

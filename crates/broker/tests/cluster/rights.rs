@@ -303,6 +303,41 @@ fn a_regular_expression_matches_no_denied_topic_on_the_worker_either() {
 }
 
 #[test]
+fn a_streams_heartbeat_without_a_topology_needs_the_right_to_describe_the_groups_topics() {
+    use streams_group_heartbeat_request::{Subtopology, Topology};
+    let mut cluster = anonymous();
+    cluster.ask(1, ApiKey::FindCoordinator, 3, &FindCoordinatorRequest { key: "app".into(), ..Default::default() });
+    cluster.run(1_000);
+    let beat = |cluster: &mut Cluster, request: &StreamsGroupHeartbeatRequest<'_>| {
+        let bytes = cluster.ask(1, ApiKey::StreamsGroupHeartbeat, 0, request);
+        let (_, response) = decode_response::<StreamsGroupHeartbeatRequest<'_>>(&bytes, 0).expect("decodes");
+        (ErrorCode::from_i16(response.error_code), response.member_epoch)
+    };
+    let plain = |member_epoch| StreamsGroupHeartbeatRequest {
+        group_id: "app".into(),
+        member_id: "m".into(),
+        member_epoch,
+        ..Default::default()
+    };
+    let subtopology = Subtopology { subtopology_id: "0".into(), source_topics: vec!["t".into()], ..Default::default() };
+    let join = StreamsGroupHeartbeatRequest {
+        rebalance_timeout_ms: 60_000,
+        process_id: Some("p".into()),
+        topology: Some(Topology { subtopologies: vec![subtopology], ..Default::default() }),
+        active_tasks: Some(Vec::new()),
+        standby_tasks: Some(Vec::new()),
+        warmup_tasks: Some(Vec::new()),
+        ..plain(0)
+    };
+    let (_, epoch) = beat(&mut cluster, &join);
+    assert_eq!(beat(&mut cluster, &plain(epoch)), (ErrorCode::None, epoch));
+    cluster.ask(1, ApiKey::CreateAcls, 3, &closing("t"));
+    cluster.run(100);
+    let codes = [epoch, -1].map(|epoch| beat(&mut cluster, &plain(epoch)).0);
+    assert_eq!(codes, [ErrorCode::TopicAuthorizationFailed, ErrorCode::None]);
+}
+
+#[test]
 fn the_order_of_a_fetch_response_does_not_reveal_a_hidden_topic() {
     let mut cluster = anonymous();
     cluster.ask(1, ApiKey::CreateAcls, 3, &closing(WILDCARD));
