@@ -3,35 +3,54 @@
 use regex_lite::{Regex, RegexBuilder};
 
 #[derive(Clone, Debug)]
-pub struct WholeMatch(Regex);
+pub struct WholeMatch {
+    regex: Regex,
+    /// The automaton has at most this size, and at least half of it unless it is tiny.
+    bytes: usize,
+}
 
 impl WholeMatch {
+    /// This suffices for any ordinary pattern of this length.
+    pub fn usual_bytes(pattern: &str) -> usize {
+        (32 << 10) + 64 * pattern.len()
+    }
+
     /// `bytes_max` bounds the automaton, and a search takes about as much memory again.
     pub fn new(pattern: &str, bytes_max: usize) -> Result<WholeMatch, String> {
-        let build = |text: &str| RegexBuilder::new(text).size_limit(bytes_max).build().map_err(|why| why.to_string());
-        let groups = build(pattern)?.captures_len() - 1;
+        let build = |text: &str, bytes| RegexBuilder::new(text).size_limit(bytes).build();
+        build(pattern, bytes_max).map_err(|why| why.to_string())?;
         // A search would keep the bounds of each capture group for each state, which takes gigabytes for a pattern of 8 KB.
-        let (plain, changed) = without_captures(pattern);
-        let regex = build(&format!("^(?:{plain})$"))?;
-        match changed == groups && regex.captures_len() == 1 {
-            true => Ok(WholeMatch(regex)),
-            false => Err("its groups cannot be told from literal parentheses".to_owned()),
+        let whole = format!("^(?:{})$", without_captures(pattern));
+        // The library does not tell an automaton's size.
+        let mut bytes = (32 * whole.len()).min(bytes_max);
+        loop {
+            match build(&whole, bytes) {
+                Ok(regex) if regex.captures_len() == 1 => return Ok(WholeMatch { regex, bytes }),
+                Ok(_) => return Err("its groups cannot be told from literal parentheses".to_owned()),
+                Err(why) if bytes == bytes_max => return Err(why.to_string()),
+                Err(_) => bytes = bytes.saturating_mul(2).min(bytes_max),
+            }
         }
     }
 
     pub fn matches(&self, text: &str) -> bool {
-        self.0.is_match(text)
+        self.regex.is_match(text)
+    }
+
+    /// The work of a search in this much text. Five billion take up to a second.
+    pub fn work(&self, text_bytes: usize) -> usize {
+        self.bytes.saturating_mul(text_bytes)
     }
 
     /// Whether the pattern is `.*`.
     pub fn is_wildcard(&self) -> bool {
-        self.0.as_str() == "^(?:.*)$"
+        self.regex.as_str() == "^(?:.*)$"
     }
 }
 
-/// Makes the groups of a valid pattern non-capturing, and returns how many it has changed.
-fn without_captures(mut rest: &str) -> (String, usize) {
-    let (mut plain, mut changed, mut is_in_class) = (String::new(), 0, false);
+/// Makes the groups of a valid pattern non-capturing.
+fn without_captures(mut rest: &str) -> String {
+    let (mut plain, mut is_in_class) = (String::new(), false);
     let through = |text: &str, end: &str| text.find(end).map_or(text.len(), |at| at + end.len());
     while let Some(first) = rest.chars().next() {
         let (len, is_capture) = match rest.as_bytes() {
@@ -45,9 +64,9 @@ fn without_captures(mut rest: &str) -> (String, usize) {
         };
         is_in_class = if is_in_class { first != ']' } else { first == '[' };
         plain.push_str(if is_capture { "(?:" } else { &rest[..len] });
-        (rest, changed) = (&rest[len..], changed + usize::from(is_capture));
+        rest = &rest[len..];
     }
-    (plain, changed)
+    plain
 }
 
 #[cfg(test)]
@@ -57,7 +76,8 @@ mod tests {
     #[test]
     fn a_pattern_matches_as_it_would_with_its_capture_groups() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let pieces = ["(", "(", ")", ")", "[", "]", "^", "\\", "?", ":", "(?P<n>", "(?i)", "[:alpha:]", "é", "|", "*"];
+        let pieces =
+            ["(", "(", ")", ")", "[", "]", "^", "\\", "?", ":", "(?P<n>", "(?i)", "[:alpha:]", "é", "|", "*", "{0}"];
         let texts = ["", "(", ")", "?", ":", "é", "]", "[", "^", "a", "(é", "(:", "éé", "()"];
         let mut with_groups = 0;
         for _ in 0..100_000 {
@@ -67,7 +87,7 @@ mod tests {
             };
             let plain = WholeMatch::new(&pattern, 1 << 20).unwrap_or_else(|why| panic!("{pattern}: {why}"));
             assert!(texts.iter().all(|text| plain.matches(text) == whole.is_match(text)), "{pattern}");
-            assert_eq!(plain.0.captures_len(), 1);
+            assert_eq!(plain.regex.captures_len(), 1);
             with_groups += usize::from(whole.captures_len() > 1);
         }
         assert!(with_groups > 1_000, "{with_groups}");

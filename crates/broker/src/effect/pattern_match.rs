@@ -3,7 +3,7 @@
 use coordinator::Pattern;
 use metadata::WholeMatch;
 
-/// The time of regex-lite grows with the bytes of its automaton times the bytes of the text. This product takes a few seconds.
+/// This much [`WholeMatch::work`] takes a few seconds.
 const WORK_MAX: usize = 8 << 30;
 const AUTOMATON_BYTES_MAX: usize = 10 << 20;
 
@@ -24,10 +24,15 @@ impl PatternMatch {
         let (usual, others): (Vec<&str>, Vec<&str>) =
             self.names.iter().map(String::as_str).partition(|name| Pattern::fits(name));
         let mut matching = Pattern::compile(&self.pattern).ok()?.matching(usual.into_iter())?;
-        if !others.is_empty() && WholeMatch::new(&self.pattern, AUTOMATON_BYTES_MAX).is_ok() {
-            let bytes_max = WORK_MAX / others.iter().map(|name| name.len()).sum::<usize>();
-            let of_others = WholeMatch::new(&self.pattern, bytes_max).ok()?;
-            matching.extend(others.into_iter().filter(|name| of_others.matches(name)));
+        if !others.is_empty() {
+            let text_bytes = others.iter().map(|name| name.len()).sum();
+            match WholeMatch::new(&self.pattern, AUTOMATON_BYTES_MAX) {
+                Ok(whole) if whole.work(text_bytes) <= WORK_MAX => {
+                    matching.extend(others.into_iter().filter(|name| whole.matches(name)));
+                }
+                Err(_) if [r"\p", r"\P", r"\Q"].iter().any(|special| self.pattern.contains(special)) => {}
+                _ => return None,
+            }
         }
         Some(matching.into_iter().map(str::to_owned).collect())
     }
@@ -47,6 +52,7 @@ mod tests {
         assert_eq!(ids("pay").as_deref(), Some("pay"));
         assert_eq!(ids("(?i)PAY.*").as_deref(), Some("pay pay:eu payé"));
         assert_eq!(ids(r"\Qpay\E\p{Po}\pL+").as_deref(), Some("pay:eu"));
+        assert_eq!(ids("(x){0}pay.?").as_deref(), Some("pay payé"));
         assert_eq!(ids("pay(?=:eu)"), None);
     }
 

@@ -26,8 +26,8 @@ const SERIES_MAX: usize = 20_000;
 const INTERVAL_DEFAULT_MS: i64 = 300_000;
 /// The minimum time before a silent client is dropped, whatever its push interval.
 const EXPIRY_MIN_MS: i64 = 60_000;
-/// A compiled pattern may take this much, and 64 bytes for each of its own.
-const PATTERN_BYTES: usize = 32 << 10;
+/// The [`WholeMatch::work`] of all subscriptions for one client.
+const MATCH_WORK_MAX: usize = 64 << 20;
 const ALL: &str = "*";
 
 /// The client attributes that subscriptions match on.
@@ -71,7 +71,7 @@ impl Subscription {
         // As in Kafka, the last pattern for a parameter counts.
         let patterns = matches.iter().filter_map(|item| item.split_once('=')).map(|(param, text)| (param.trim(), text));
         let compile = |(param, pattern): (&str, &str)| {
-            (param.to_owned(), WholeMatch::new(pattern.trim(), PATTERN_BYTES + 64 * pattern.len()).ok())
+            (param.to_owned(), WholeMatch::new(pattern.trim(), WholeMatch::usual_bytes(pattern)).ok())
         };
         let interval = configs.get("interval.ms").and_then(|value| value.trim().parse().ok());
         Self {
@@ -81,11 +81,13 @@ impl Subscription {
         }
     }
 
-    fn matches(&self, client: &ClientInfo) -> bool {
-        let fits = |(param, regex): &(String, Option<WholeMatch>)| {
-            regex.as_ref().is_some_and(|regex| regex.matches(&client.value(param)))
-        };
-        self.patterns.iter().all(fits)
+    fn matches(&self, client: &ClientInfo, work_left: &mut usize) -> bool {
+        self.patterns.iter().all(|(param, regex)| {
+            let Some(regex) = regex.as_ref().filter(|_| *work_left > 0) else { return false };
+            let value = client.value(param);
+            *work_left = work_left.saturating_sub(regex.work(value.len() + 1));
+            *work_left > 0 && regex.matches(&value)
+        })
     }
 }
 
@@ -150,8 +152,8 @@ impl Telemetry {
 
     fn wanted_of(&self, info: &ClientInfo) -> ClientSubscription {
         let mut metrics: Vec<String> = Vec::new();
-        let mut interval_ms = INTERVAL_DEFAULT_MS;
-        for subscription in self.subscriptions.values().filter(|s| s.matches(info)) {
+        let (mut interval_ms, mut work_left) = (INTERVAL_DEFAULT_MS, MATCH_WORK_MAX);
+        for subscription in self.subscriptions.values().filter(|s| s.matches(info, &mut work_left)) {
             metrics.extend(subscription.metrics.iter().cloned());
             interval_ms = interval_ms.min(subscription.interval_ms);
         }
@@ -413,6 +415,17 @@ mod tests {
 
     fn client(id: u8, client_id: &str) -> ClientInfo {
         ClientInfo { instance: Uuid([id; 16]), client_id: client_id.to_owned(), ..ClientInfo::default() }
+    }
+
+    #[test]
+    fn the_patterns_for_one_client_share_a_limit_on_their_work() {
+        let names = Vec::from_iter((0..1_000).map(|number| number.to_string()));
+        let matches_last = |pattern: &str| {
+            let (other, last) = ([("match", pattern)], [("metrics", "last"), ("match", "client_id=.*")]);
+            let all = Vec::from_iter(names.iter().map(|name| (name.as_str(), &other[..])).chain([("z", &last[..])]));
+            telemetry(&all).wanted_of(&client(1, &"a".repeat(50))).metrics == ["last"]
+        };
+        assert_eq!(["client_id=billing-app-.*", "client_id=(?:.*){100}x"].map(matches_last), [true, false]);
     }
 
     #[test]

@@ -119,9 +119,6 @@ pub fn listener_name(mirror: &str) -> String {
     format!("zwirn-mirror-{mirror}")
 }
 
-/// The expressions of one list share this much memory, beyond what their length needs.
-const PATTERNS_BYTES: usize = 10 << 20;
-
 /// A comma-separated list of regular expressions, each of which must match a whole name.
 #[derive(Clone, Debug)]
 pub struct Patterns(Vec<WholeMatch>);
@@ -141,12 +138,11 @@ impl Patterns {
             }
             false
         });
-        let parts = Vec::from_iter(parts.map(str::trim).filter(|part| !part.is_empty()));
-        let compile = |part: &&str| {
-            let whole = WholeMatch::new(part, PATTERNS_BYTES / parts.len() + 256 * part.len());
+        let compile = |part: &str| {
+            let whole = WholeMatch::new(part, WholeMatch::usual_bytes(part));
             whole.map_err(|error| format!("{part:?} is not a regular expression: {error}"))
         };
-        parts.iter().map(compile).collect::<Result<_, _>>().map(Patterns)
+        parts.map(str::trim).filter(|part| !part.is_empty()).map(compile).collect::<Result<_, _>>().map(Patterns)
     }
 
     pub fn matches(&self, name: &str) -> bool {
@@ -318,5 +314,6 @@ mod tests {
         assert!(["orders-eu", "aa", "b", "x,y"].iter().all(|name| patterns.matches(name)));
         assert!(!["my-orders", "aaa", "ab", "x", ""].iter().any(|name| patterns.matches(name)));
         assert!(Patterns::parse("*").is_err() && Patterns::parse("a)|(b").is_err());
+        assert!(Patterns::parse("[a-z0-9._-]{1,249}").is_ok() && Patterns::parse("(?:(?:.*){500}){150}").is_err());
     }
 }
