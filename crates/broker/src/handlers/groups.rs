@@ -349,7 +349,7 @@ pub(crate) fn offset_delete(
     Ok(Reply::Later)
 }
 
-pub(crate) fn list_groups(call: &Call<'_>, body: &[u8], coordinators: &Coordinators) -> Handled {
+pub(crate) fn list_groups(call: &Call<'_>, body: &[u8], coordinators: &Coordinators, gateway: &Gateway) -> Handled {
     let request: ListGroupsRequest<'_> = call.decode(body)?;
     // DIFFERS: the state filter of ListGroups matches a streams group that is not ready by `NotReady` and by `not_ready`.
     // Kafka matches only the second, although its admin client sends the first.
@@ -380,7 +380,8 @@ pub(crate) fn list_groups(call: &Call<'_>, body: &[u8], coordinators: &Coordinat
             ListGroupsResponse { groups: groups.collect(), ..Default::default() }
         }
     };
-    Ok(call.respond(&response))
+    let bytes = response.groups.iter().map(|group| 32 + group.group_id.len() + group.protocol_type.len()).sum();
+    Ok(call.admit_listing(bytes, gateway).map_or_else(|code| call.refuse(&request, code), |()| call.respond(&response)))
 }
 
 pub(crate) fn consumer_group_heartbeat(

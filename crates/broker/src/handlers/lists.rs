@@ -1,10 +1,12 @@
 //! Responses with one result for each item of the request. The results are encoded as they are made, a slice at a time.
 
 use protocol::codec::Message;
+use protocol::error::ErrorCode;
 use protocol::wire::Writer;
 
 use super::Call;
-use crate::gateway::{ListSlice, Reply};
+use crate::gateway::{Gateway, ListSlice, Reply};
+use crate::limits::{Limit, MemoryBudget};
 
 /// A slice ends after the item with which it has done this much work, in bytes of the response.
 const SLICE_BYTES: usize = 256 << 10;
@@ -28,6 +30,20 @@ impl Results {
 }
 
 impl Call<'_> {
+    /// Decides whether a list of about this size, which the request does not bound, may be encoded now.
+    pub(super) fn admit_listing(&self, bytes: usize, gateway: &Gateway) -> Result<(), ErrorCode> {
+        let (world, budget) = (&self.world, MemoryBudget::of(self.world.config));
+        let (limit, code) = if bytes > budget.response_bytes_max() {
+            (Limit::ResponseBytes(budget.response_bytes_max()), ErrorCode::InvalidRequest)
+        } else if bytes > 1 << 20 && world.responses.is_used_up(self.cx.client_key(), bytes, world.config) {
+            (Limit::Responses(budget.responses()), ErrorCode::CoordinatorLoadInProgress)
+        } else {
+            return Ok(());
+        };
+        gateway.report_refusal(self.cx, limit, world.now);
+        Err(code)
+    }
+
     /// `empty` is the response without results. Its list must be its first field after the throttle time. `items` must be the
     /// request's first list.
     pub(super) fn respond_with_list<T>(

@@ -318,21 +318,28 @@ pub(crate) fn list_transactions(
     let (rights, unknown_tags) = rights_to_describe(call, &request.unknown_tags);
     let is_seen = |id: &str| rights.may_quietly(Operation::Describe, ResourceType::TransactionalId, id);
     let listed = shards.into_iter().flat_map(|shard| shard.list(&filter, call.world.now));
-    let response = ListTransactionsResponse {
-        unknown_state_filters: unknown.iter().map(|name| name.to_string().into()).collect(),
-        transaction_states: listed.filter(|listed| is_seen(&listed.transactional_id)).collect(),
-        unknown_tags,
-        ..Default::default()
-    };
+    let listed = Vec::from_iter(listed.filter(|listed| is_seen(&listed.transactional_id)));
+    let unknown_state_filters = unknown.iter().map(|name| name.to_string().into()).collect();
+    let empty = ListTransactionsResponse { unknown_state_filters, unknown_tags, ..Default::default() };
+    let bytes: usize = listed.iter().map(|listed| 32 + listed.transactional_id.len()).sum();
     let Some(pattern) = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty()) else {
-        return Ok(Ok(call.respond(&response)));
+        return Ok(Ok(match call.admit_listing(bytes, gateway) {
+            Ok(()) => call.respond(&ListTransactionsResponse { transaction_states: listed, ..empty }),
+            Err(code) => call.refuse(&request, code),
+        }));
     };
-    let ids: Vec<String> =
-        response.transaction_states.iter().map(|listed| listed.transactional_id.to_string()).collect();
-    if let Err(limit) = gateway.reserve(call.cx, ids.iter().map(|id| 128 + 2 * id.len()).sum(), &call.world) {
+    if let Err(limit) = gateway.reserve(call.cx, 2 * bytes + 64 * listed.len(), &call.world) {
         gateway.report_refusal(call.cx, limit, call.world.now);
         return Ok(Ok(call.refuse(&request, ErrorCode::CoordinatorLoadInProgress)));
     }
+    let ids = listed.iter().map(|listed| listed.transactional_id.to_string()).collect();
+    let owned = listed.into_iter().map(|listed| list_transactions_response::TransactionState {
+        transactional_id: listed.transactional_id.into_owned().into(),
+        producer_id: listed.producer_id,
+        transaction_state: listed.transaction_state.into_owned().into(),
+        ..Default::default()
+    });
+    let response = ListTransactionsResponse { transaction_states: owned.collect(), ..empty };
     Ok(Err((Box::new(UnfilteredList { to: call.cx.reply, response }), PatternMatch::new(pattern, ids))))
 }
 

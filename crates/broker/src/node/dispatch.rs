@@ -198,7 +198,7 @@ impl Node {
                 streams_groups::update_topology_description(call, body, replicas)
             }
             ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators, gateway),
-            ApiKey::ListGroups => groups::list_groups(call, body, coordinators),
+            ApiKey::ListGroups => groups::list_groups(call, body, coordinators, gateway),
             ApiKey::DeleteGroups => groups::delete_groups(call, body, coordinators),
             ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators, gateway, holds),
             ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators, holds),

@@ -176,18 +176,18 @@ impl Node {
         self.catch_up(now);
     }
 
-    /// Replaces a response that is too large with a refusal.
+    /// Replaces a response that is too large with a refusal. Another large one counts from now on.
     fn within_limit(&mut self, cx: &Context, body: &[u8], handled: Handled, now: Now) -> Handled {
         let bytes_max = || MemoryBudget::of(&self.config).response_bytes_max();
-        match &handled {
-            _ if matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) => handled,
-            Ok(Reply::Send(response))
-                if response.bytes.len() > SMALL_FRAME_BYTES && response.bytes.len() > bytes_max() =>
-            {
-                self.refuse_at_limit(cx, body, Limit::ResponseBytes(bytes_max()), now)
-            }
-            _ => handled,
+        let bytes = match &handled {
+            _ if matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) => return handled,
+            Ok(Reply::Send(response)) if response.bytes.len() > SMALL_FRAME_BYTES => response.bytes.len(),
+            _ => return handled,
+        };
+        if bytes > bytes_max() {
+            return self.refuse_at_limit(cx, body, Limit::ResponseBytes(bytes_max()), now);
         }
+        handled.map(|reply| reply.with_charge(|_| self.responses.charge(|| cx.client_key(), bytes)))
     }
 
     pub(super) fn finish(&mut self, to: ReplyTo, handled: Handled) {

@@ -13,7 +13,7 @@ fn has_remote_records(cluster: &mut Cluster, (topic, offset): (Uuid, i64), local
 }
 
 /// Charges the memory for responses to the client at 127.0.0.`host`. The cluster's own clients are at host 1.
-fn unread_responses(cluster: &mut Cluster, node: i32, host: u8, mib: usize) -> broker::Charge {
+pub(super) fn unread_responses(cluster: &mut Cluster, node: i32, host: u8, mib: usize) -> broker::Charge {
     let client = broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, host].into());
     let mut unread = broker::Charge::default();
     unread.set(cluster.node(node).expect("runs").response_memory(), client, mib << 20);

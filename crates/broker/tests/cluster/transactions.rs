@@ -88,6 +88,22 @@ fn a_producer_that_waits_for_a_broker_that_has_left_is_woken() {
 
 /// Clients back off for a long time after a retriable error.
 #[test]
+fn a_large_list_of_transactions_is_refused_while_its_client_has_used_up_the_memory_for_responses() {
+    let more =
+        "zwirn.memory.max.bytes=0\ntransaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
+    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
+    cluster.run_until_ready();
+    (0..40).for_each(|number| _ = cluster.init(format!("{number:030000}").leak(), 60_000));
+    let listed = [2, 1].map(|host| {
+        let _unread = crate::tiered_reads::unread_responses(&mut cluster, 1, host, 40);
+        let bytes = cluster.ask(1, ApiKey::ListTransactions, 1, &ListTransactionsRequest::default());
+        let (_, response) = decode_response::<ListTransactionsRequest<'_>>(&bytes, 1).expect("decodes");
+        (ErrorCode::from_i16(response.error_code), response.transaction_states.len())
+    });
+    assert_eq!(listed, [(ErrorCode::None, 40), (ErrorCode::CoordinatorLoadInProgress, 0)]);
+}
+
+#[test]
 fn a_coordinator_that_is_almost_ready_refuses_nobody() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();

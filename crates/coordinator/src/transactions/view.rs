@@ -93,7 +93,7 @@ impl TransactionShard {
         self.entries.get(id).is_some_and(|entry| !entry.markers_left.is_empty())
     }
 
-    pub fn list(&self, filter: &ListFilter<'_>, now: Now) -> Vec<ListedTransaction<'static>> {
+    pub fn list(&self, filter: &ListFilter<'_>, now: Now) -> Vec<ListedTransaction<'_>> {
         let wanted = |(_, entry): &(&String, &Entry)| {
             let current = &entry.current;
             (filter.producer_ids.is_empty() || filter.producer_ids.contains(&current.producer_id))
@@ -101,7 +101,7 @@ impl TransactionShard {
                 && (filter.longer_than_ms < 0 || now.wall_ms - current.start_ms > filter.longer_than_ms)
         };
         let listed = self.entries.iter().filter(wanted).map(|(id, entry)| ListedTransaction {
-            transactional_id: id.clone().into(),
+            transactional_id: id.as_str().into(),
             producer_id: entry.current.producer_id,
             transaction_state: entry.current.state.name().into(),
             ..Default::default()
