@@ -40,6 +40,7 @@ mod status;
 mod thread_state;
 mod topics;
 mod validations;
+mod whole_match;
 mod world;
 
 pub use chronicle::is_unsafe_in_terminal;

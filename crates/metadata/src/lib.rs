@@ -13,7 +13,6 @@ pub mod quotas;
 mod scram;
 mod snapshot;
 pub mod tokens;
-mod whole_match;
 
 pub use acls::Acls;
 pub use backup::Backup;
@@ -22,7 +21,6 @@ pub use controller::{
 };
 pub use features::MetadataVersion;
 pub use image::{ConfigResource, MetadataDelta, MetadataImage, NO_LEADER, RESTORE_KEY, ReplayError};
-pub use whole_match::WholeMatch;
 
 /// The coordinators keep their state in these topics.
 pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];

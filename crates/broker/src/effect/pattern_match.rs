@@ -1,7 +1,8 @@
 //! Matches a client's regular expression against names. That can take a second, so a worker does it.
 
 use coordinator::Pattern;
-use metadata::WholeMatch;
+
+use crate::whole_match::WholeMatch;
 
 /// This much [`WholeMatch::work`] takes a few seconds.
 const WORK_MAX: usize = 8 << 30;
@@ -18,8 +19,9 @@ impl PatternMatch {
     }
 
     /// Returns the names that match the RE2/J pattern as a whole, or `None` if the pattern is invalid or takes too long.
-    // DIFFERS: Kafka matches the ListTransactions pattern with RE2/J. Zwirn does not support RE2/J's special classes and
-    // escapes, such as \pL, for transactional ids that exceed 255 bytes or contain anything but printable ASCII.
+    // DIFFERS: Kafka matches the ListTransactions pattern with RE2/J. For transactional ids that exceed 255 bytes or contain
+    // anything but printable ASCII, Zwirn ignores case only in ASCII, and patterns with \p or \Q do not match. Such an id also makes
+    // Zwirn refuse rare syntax, such as octal escapes.
     pub(super) fn run(self) -> Option<Vec<String>> {
         let (usual, others): (Vec<&str>, Vec<&str>) =
             self.names.iter().map(String::as_str).partition(|name| Pattern::fits(name));

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use metadata::WholeMatch;
 use metadata::{ConfigResource, MetadataDelta, MetadataImage};
 use protocol::error::ErrorCode;
 use protocol::messages::{ApiVersionsRequest, PushTelemetryRequest};
@@ -18,6 +17,7 @@ use protocol::wire::Uuid;
 use super::otlp::{self, Point};
 use super::request::client_id;
 use super::{Context, Gateway};
+use crate::whole_match::WholeMatch;
 
 /// The limit on tracked clients. Further clients get THROTTLING_QUOTA_EXCEEDED.
 const CLIENTS_MAX: usize = 10_000;
@@ -28,6 +28,10 @@ const INTERVAL_DEFAULT_MS: i64 = 300_000;
 const EXPIRY_MIN_MS: i64 = 60_000;
 /// The [`WholeMatch::work`] of all subscriptions for one client.
 const MATCH_WORK_MAX: usize = 64 << 20;
+/// A compiled pattern may take this much, and 64 bytes for each of its own.
+const PATTERN_BYTES: usize = 32 << 10;
+/// The compiled patterns of all subscriptions.
+const COMPILED_BYTES_MAX: usize = 4 << 20;
 const ALL: &str = "*";
 
 /// The client attributes that subscriptions match on.
@@ -48,6 +52,7 @@ impl ClientInfo {
             "client_software_name" => self.software_name.clone(),
             "client_software_version" => self.software_version.clone(),
             "client_source_address" => self.address.map(|ip| ip.to_string()).unwrap_or_default(),
+            // DIFFERS: a subscription to clients' metrics cannot select by `client_source_port`, which counts as empty.
             _ => String::new(),
         }
     }
@@ -62,7 +67,7 @@ struct Subscription {
 }
 
 impl Subscription {
-    fn new(configs: &BTreeMap<String, String>) -> Self {
+    fn new(configs: &BTreeMap<String, String>, bytes_left: &mut usize) -> Self {
         let items = |key: &str| -> Vec<String> {
             let value = configs.get(key).map(String::as_str).unwrap_or_default();
             value.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
@@ -71,7 +76,10 @@ impl Subscription {
         // As in Kafka, the last pattern for a parameter counts.
         let patterns = matches.iter().filter_map(|item| item.split_once('=')).map(|(param, text)| (param.trim(), text));
         let compile = |(param, pattern): (&str, &str)| {
-            (param.to_owned(), WholeMatch::new(pattern.trim(), WholeMatch::usual_bytes(pattern)).ok())
+            let bytes_max = PATTERN_BYTES + 64 * pattern.len();
+            let whole = (*bytes_left > 0).then(|| WholeMatch::new(pattern.trim(), bytes_max).ok()).flatten();
+            *bytes_left = bytes_left.saturating_sub(whole.as_ref().map_or(bytes_max, WholeMatch::bytes));
+            (param.to_owned(), whole)
         };
         let interval = configs.get("interval.ms").and_then(|value| value.trim().parse().ok());
         Self {
@@ -145,8 +153,20 @@ impl Telemetry {
     /// Reloads the subscriptions after a change.
     fn update(&mut self, image: &MetadataImage) {
         let of_clients = image.configs.iter().filter(|(resource, _)| resource.kind == ConfigResource::CLIENT_METRICS);
-        self.subscriptions =
-            of_clients.map(|(resource, configs)| (resource.name.clone(), Subscription::new(configs))).collect();
+        let mut bytes_left = COMPILED_BYTES_MAX;
+        self.subscriptions = of_clients
+            .map(|(resource, configs)| (resource.name.clone(), Subscription::new(configs, &mut bytes_left)))
+            .collect();
+        let is_unusable = |subscription: &Subscription| subscription.patterns.iter().any(|(_, whole)| whole.is_none());
+        let mut unusable = self.subscriptions.iter().filter(|(_, subscription)| is_unusable(subscription));
+        if let Some((first, _)) = unusable.next() {
+            let count = 1 + unusable.count();
+            tracing::warn!(
+                count,
+                first,
+                "subscriptions to metrics match no client, because their patterns are invalid or too large"
+            );
+        }
         self.version += 1;
     }
 
@@ -426,6 +446,18 @@ mod tests {
             telemetry(&all).wanted_of(&client(1, &"a".repeat(50))).metrics == ["last"]
         };
         assert_eq!(["client_id=billing-app-.*", "client_id=(?:.*){100}x"].map(matches_last), [true, false]);
+    }
+
+    #[test]
+    fn all_compiled_patterns_share_a_limit_on_their_size() {
+        let names = Vec::from_iter((0..1_000).map(|number| number.to_string()));
+        let compiled = |pattern: &str| {
+            let configs = [("match", pattern)];
+            let telemetry = telemetry(&Vec::from_iter(names.iter().map(|name| (name.as_str(), &configs[..]))));
+            telemetry.subscriptions.values().filter(|subscription| subscription.patterns[0].1.is_some()).count()
+        };
+        assert_eq!(compiled("client_id=billing-app-.*"), 1_000);
+        assert!((1..200).contains(&compiled("client_id=a{900}")));
     }
 
     #[test]

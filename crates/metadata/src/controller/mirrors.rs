@@ -10,13 +10,15 @@ use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 use super::{Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, Record};
 use crate::image::{MetadataImage, Partition, Topic};
-use crate::mirror::settings::{SOURCE_CLUSTER_ID, STOPPED, check_name};
+use crate::mirror::settings::{SOURCE_CLUSTER_ID, STOPPED, check_name, pattern_bytes};
 use crate::mirror::*;
 use crate::snapshot::partition_record;
 
 /// A source's epoch above this would leave no room for failovers.
 pub(super) const EPOCH_MAX: LeaderEpoch = LeaderEpoch(i32::MAX / 2 - 2 * PROMOTION_EPOCH_JUMP);
 const MIRRORS_MAX: usize = 100;
+/// The limit on the patterns of all mirrors. Each broker holds up to 128 times as much for them.
+const PATTERN_BYTES_MAX: usize = 512 << 10;
 
 /// One command in progress.
 pub(super) struct MirrorChange<'a> {
@@ -106,6 +108,7 @@ impl MirrorChange<'_> {
         cluster_id: &str,
     ) -> Result<(), String> {
         let settings = MirrorSettings::validate(new)?;
+        let stored_bytes: usize = self.image().mirrors.settings.values().map(pattern_bytes).sum();
         if settings.source_cluster_id == cluster_id {
             return Err(format!("the source has this cluster's id {cluster_id}, and a cluster cannot mirror itself"));
         } else if let Some(id) = old.get(SOURCE_CLUSTER_ID).filter(|id| id.trim() != settings.source_cluster_id) {
@@ -114,6 +117,8 @@ impl MirrorChange<'_> {
             return Err("only a failover or a switchover stops a mirror".to_owned());
         } else if old.is_empty() && self.image().mirrors.settings.len() >= MIRRORS_MAX {
             return Err(format!("a cluster has at most {MIRRORS_MAX} mirrors"));
+        } else if stored_bytes - pattern_bytes(old) + pattern_bytes(new) > PATTERN_BYTES_MAX {
+            return Err(format!("the patterns of all mirrors may have {} KiB together", PATTERN_BYTES_MAX >> 10));
         } else if !settings.acls.is_empty() && self.controller.settings.node.authorizer.is_none() {
             return Err("this cluster has no authorizer, so it cannot copy ACLs".to_owned());
         }

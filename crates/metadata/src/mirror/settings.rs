@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use security::acl::{Acl, Permission, ResourceType};
 
-use crate::WholeMatch;
-use crate::config::{client_login, client_protocol, split_host_port, topic_key};
+use super::Patterns;
+use crate::config::{client_login, client_protocol, split_host_port, topic_key, topic_keys};
 
 pub const BOOTSTRAP_SERVERS: &str = "bootstrap.servers";
 pub const SOURCE_CLUSTER_ID: &str = "source.cluster.id";
@@ -85,6 +85,12 @@ pub fn is_known_key(key: &str) -> bool {
     is_security_key(key) || KEYS.iter().any(|(name, _)| *name == key)
 }
 
+/// Returns the total length of a mirror's lists of patterns.
+pub fn pattern_bytes(values: &BTreeMap<String, String>) -> usize {
+    let is_list = |key: &str| key == TOPICS_REVERSED || key.ends_with(".include") || key.ends_with(".exclude");
+    values.iter().filter(|(key, _)| is_list(key)).map(|(_, list)| list.len()).sum()
+}
+
 pub fn is_secret(key: &str) -> bool {
     !is_known_key(key) || is_security_key(key) && !["security.protocol", "sasl.mechanism"].contains(&key)
 }
@@ -119,38 +125,6 @@ pub fn listener_name(mirror: &str) -> String {
     format!("zwirn-mirror-{mirror}")
 }
 
-/// A comma-separated list of regular expressions, each of which must match a whole name.
-#[derive(Clone, Debug)]
-pub struct Patterns(Vec<WholeMatch>);
-
-impl Patterns {
-    pub fn parse(text: &str) -> Result<Patterns, String> {
-        // A comma within brackets belongs to its expression, as in `a{1,3}`.
-        let (mut depth, mut is_escaped) = (0, false);
-        let parts = text.split(|c| {
-            let is_literal = std::mem::replace(&mut is_escaped, false);
-            match c {
-                _ if is_literal => {}
-                '\\' => is_escaped = true,
-                '(' | '[' | '{' => depth += 1,
-                ')' | ']' | '}' => depth -= 1,
-                _ => return c == ',' && depth == 0,
-            }
-            false
-        });
-        let compile = |part: &str| {
-            let whole = WholeMatch::new(part, WholeMatch::usual_bytes(part));
-            whole.map_err(|error| format!("{part:?} is not a regular expression: {error}"))
-        };
-        parts.map(str::trim).filter(|part| !part.is_empty()).map(compile).collect::<Result<_, _>>().map(Patterns)
-    }
-
-    pub fn matches(&self, name: &str) -> bool {
-        // The default costs nothing, and also selects names with line breaks.
-        self.0.iter().any(|pattern| pattern.is_wildcard() || pattern.matches(name))
-    }
-}
-
 #[derive(Clone, Debug)]
 pub struct Selection {
     include: Patterns,
@@ -159,7 +133,7 @@ pub struct Selection {
 
 impl Selection {
     pub fn is_empty(&self) -> bool {
-        self.include.0.is_empty()
+        self.include.is_empty()
     }
 
     pub fn contains(&self, name: &str) -> bool {
@@ -168,20 +142,21 @@ impl Selection {
 }
 
 /// The topic settings that a copy gets from its source.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CopiedSettings {
-    excluded: Patterns,
+    excluded: Vec<&'static str>,
 }
 
 impl CopiedSettings {
-    pub(super) fn parse(values: &BTreeMap<String, String>) -> Result<CopiedSettings, String> {
-        let excluded = Patterns::parse(values.get(PROPERTIES_EXCLUDE).map_or("", String::as_str));
-        Ok(CopiedSettings { excluded: excluded.map_err(|why| format!("{PROPERTIES_EXCLUDE}: {why}"))? })
+    pub(super) fn parse(excluded: &str) -> Result<CopiedSettings, String> {
+        let patterns = Patterns::parse(excluded).map_err(|why| format!("{PROPERTIES_EXCLUDE}: {why}"))?;
+        let keys = topic_keys().iter().map(|key| key.name);
+        Ok(CopiedSettings { excluded: keys.filter(|key| patterns.matches(key)).collect() })
     }
 
     pub fn contains(&self, key: &str) -> bool {
         let is_local = LOCAL_SETTINGS.iter().any(|prefix| key.starts_with(prefix));
-        topic_key(key).is_some() && !is_local && !self.excluded.matches(key)
+        topic_key(key).is_some() && !is_local && !self.excluded.contains(&key)
     }
 
     /// Such a copy deletes what its source has deleted, and nothing else. Any other has a retention of its own.
@@ -238,7 +213,7 @@ impl MirrorSettings {
             reversed_topics: patterns(TOPICS_REVERSED)?,
             groups: selection(GROUPS_INCLUDE, GROUPS_EXCLUDE)?,
             acls: selection(ACLS_INCLUDE, ACLS_EXCLUDE)?,
-            copied_settings: CopiedSettings::parse(values)?,
+            copied_settings: CopiedSettings::parse(text(PROPERTIES_EXCLUDE))?,
             replication_factor: factor.transpose()?.map(|factor| factor as i16),
             refresh_interval_ms: number(REFRESH_INTERVAL, 100..=3_600_000)?.into(),
             fetch_max_bytes: number(FETCH_BYTES, 1..=64 << 20)?,
@@ -270,7 +245,7 @@ impl MirrorSettings {
 
     /// The mirror in the other direction may still be running.
     pub fn is_partial(&self) -> bool {
-        !self.reversed_topics.0.is_empty()
+        !self.reversed_topics.is_empty()
     }
 
     pub fn selects_topic(&self, name: &str) -> bool {
@@ -306,14 +281,5 @@ mod tests {
         ] {
             assert_eq!(safer_value(key, old, new).as_deref(), expected, "{key}: {old} to {new}");
         }
-    }
-
-    #[test]
-    fn patterns_match_whole_names_and_keep_their_own_commas() {
-        let patterns = Patterns::parse(r"orders.*, a{1,2}|b ,x\,y,").expect("valid");
-        assert!(["orders-eu", "aa", "b", "x,y"].iter().all(|name| patterns.matches(name)));
-        assert!(!["my-orders", "aaa", "ab", "x", ""].iter().any(|name| patterns.matches(name)));
-        assert!(Patterns::parse("*").is_err() && Patterns::parse("a)|(b").is_err());
-        assert!(Patterns::parse("[a-z0-9._-]{1,249}").is_ok() && Patterns::parse("(?:(?:.*){500}){150}").is_err());
     }
 }

@@ -19,7 +19,7 @@ use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use super::codec::{wire_enum, wire_struct};
-use super::settings::{CopiedSettings, SOURCE_CLUSTER_ID, STOPPED};
+use super::settings::{CopiedSettings, PROPERTIES_EXCLUDE, SOURCE_CLUSTER_ID, STOPPED};
 use crate::image::{ConfigResource, MetadataDelta, Topic};
 
 pub const KEY_PREFIX: &str = "zwirn.mirror.";
@@ -187,6 +187,8 @@ pub struct Mirrors {
     pub lags: BTreeMap<PartitionKey, StoredLag>,
     pub fences: BTreeMap<Uuid, Fence>,
     pub acls: BTreeMap<Uuid, String>,
+    /// The result of each mirror's `topic.properties.exclude`, if it has one.
+    copied: BTreeMap<String, CopiedSettings>,
 }
 
 impl Mirrors {
@@ -220,7 +222,7 @@ impl Mirrors {
     /// Returns `None` unless the topic is a copy.
     pub fn copied_settings(&self, topic: Uuid) -> Option<CopiedSettings> {
         let copy = self.topics.get(&topic).filter(|topic| topic.state != TopicState::Stopped)?;
-        CopiedSettings::parse(self.settings.get(&copy.mirror)?).ok()
+        Some(self.copied.get(&copy.mirror).cloned().unwrap_or_default())
     }
 
     /// Returns the id of the cluster from which an ACL was copied.
@@ -255,6 +257,10 @@ impl Mirrors {
             ("config", _) => {
                 set(self.settings.entry(subject.to_owned()).or_default(), detail.to_owned(), value.map(str::to_owned));
                 self.settings.retain(|_, settings| !settings.is_empty());
+                if detail == PROPERTIES_EXCLUDE {
+                    // An invalid list excludes nothing, so the copies apply no retention of their own.
+                    set(&mut self.copied, subject.to_owned(), value.and_then(|list| CopiedSettings::parse(list).ok()));
+                }
                 delta.mirrors_changed = true;
             }
             ("acl", _) => set(&mut self.acls, Uuid::parse(subject)?, value.map(str::to_owned)),

@@ -17,7 +17,8 @@ mod wait;
 
 use std::time::Duration;
 
-use metadata::mirror::settings::{Patterns, check_name};
+use metadata::mirror::Patterns;
+use metadata::mirror::settings::check_name;
 use metadata::mirror::{MirrorReport, MirrorSettings, PartitionState, TopicReport, TopicState};
 use protocol::wire::Uuid;
 

@@ -2,19 +2,13 @@
 
 use regex_lite::{Regex, RegexBuilder};
 
-#[derive(Clone, Debug)]
-pub struct WholeMatch {
+pub(crate) struct WholeMatch {
     regex: Regex,
     /// The automaton has at most this size, and at least half of it unless it is tiny.
     bytes: usize,
 }
 
 impl WholeMatch {
-    /// This suffices for any ordinary pattern of this length.
-    pub fn usual_bytes(pattern: &str) -> usize {
-        (32 << 10) + 64 * pattern.len()
-    }
-
     /// `bytes_max` bounds the automaton, and a search takes about as much memory again.
     pub fn new(pattern: &str, bytes_max: usize) -> Result<WholeMatch, String> {
         let build = |text: &str, bytes| RegexBuilder::new(text).size_limit(bytes).build();
@@ -37,14 +31,13 @@ impl WholeMatch {
         self.regex.is_match(text)
     }
 
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The work of a search in this much text. Five billion take up to a second.
     pub fn work(&self, text_bytes: usize) -> usize {
         self.bytes.saturating_mul(text_bytes)
-    }
-
-    /// Whether the pattern is `.*`.
-    pub fn is_wildcard(&self) -> bool {
-        self.regex.as_str() == "^(?:.*)$"
     }
 }
 
