@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::task::Poll;
 
-use metadata::mirror::{Action, Report, SourceAcls, TopicReport};
+use metadata::mirror::{Action, Report, SourceAcls, TopicReport, try_filter};
 use protocol::messages::{DescribeAclsRequest, DescribeAclsResponse, MetadataResponse};
 use protocol::wire::Uuid;
 use security::acl::{ANY, Acl, Host};
@@ -66,7 +66,7 @@ impl AclSync {
                 permission: acl.permission_type,
             })
         });
-        let acls = acls.filter(|acl| cx.settings.selects_acl(acl)).collect();
+        let acls = try_filter(acls, |acl| cx.settings.selects_acl(acl))?;
         let is_open_by_default =
             cx.world.config.authorizer.as_ref().is_some_and(|authorizer| authorizer.allows_if_none);
         let stale_copies = self.stale_copies(cx)?;

@@ -222,7 +222,9 @@ impl GroupSync {
         {
             let Some(group) = listed.pop() else { continue };
             bytes += group.id.len() + 1;
-            if cx.settings.groups.contains(&group.id) && self.note(is_coordinator(&group.id, cx)) == Some(true) {
+            if self.note(cx.settings.groups.contains(&group.id)) == Some(true)
+                && self.note(is_coordinator(&group.id, cx)) == Some(true)
+            {
                 self.responses.push(cx.ask(source.clone(), group.read_request()));
                 groups.push(group);
             }

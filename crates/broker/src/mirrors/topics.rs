@@ -6,7 +6,7 @@ use std::task::Poll;
 use metadata::ConfigResource;
 use metadata::config::ConfigSource;
 use metadata::mirror::settings::{EFFECTIVE_SETTINGS, SOURCE_CLUSTER_ID, safer_value};
-use metadata::mirror::{Action, Query, Report, SourceTopic, TopicReport, TopicState};
+use metadata::mirror::{Action, Query, Report, SourceTopic, TopicReport, TopicState, try_filter};
 use protocol::LeaderEpoch;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::describe_configs_response::DescribeConfigsResult;
@@ -67,10 +67,13 @@ fn selected_topics(slot: &ResponseSlot, cx: &Context<'_>) -> Result<BTreeMap<Str
             .and_then(|id| image.mirrors.topics.get(id))
             .is_some_and(|copy| copy.mirror == cx.mirror)
     };
-    let topics = response.topics.iter().filter(|topic| topic.error_code == 0).filter_map(|topic| {
-        let name = topic.name.as_deref().filter(|name| is_valid_topic_name(name))?;
+    let valid = response.topics.iter().filter(|topic| topic.error_code == 0);
+    let valid =
+        valid.filter_map(|topic| Some((topic.name.as_deref().filter(|name| is_valid_topic_name(name))?, topic)));
+    let selected = try_filter(valid, |(name, _)| Ok(is_copied(name) || cx.settings.selects_topic(name)?))?;
+    let topics = selected.into_iter().filter_map(|(name, topic)| {
         let source = SourceTopic {
-            name: (is_copied(name) || cx.settings.selects_topic(name)).then(|| name.to_owned())?,
+            name: name.to_owned(),
             source_id: topic.topic_id,
             partitions: topic.partitions.len().try_into().ok()?,
             leader_epoch: LeaderEpoch(topic.partitions.iter().map(|p| p.leader_epoch).max()?),

@@ -13,7 +13,7 @@ use super::mirrors::MirrorChange;
 use super::own;
 use crate::acls::record_of;
 use crate::image::MetadataImage;
-use crate::mirror::{MirrorSettings, SourceAcls, TopicState, acl_record};
+use crate::mirror::{MirrorSettings, SourceAcls, TopicState, acl_record, try_filter};
 
 fn names_one_topic(acl: &Acl) -> bool {
     acl.pattern_type == PatternType::Literal as i8 && acl.resource_name != WILDCARD
@@ -43,7 +43,7 @@ fn has_only_own_topics(acl: &Acl, image: &MetadataImage) -> bool {
 impl MirrorChange<'_> {
     /// The grants on an old source's topics become the mirror's, so that a revocation on the new source reaches them. A grant that also
     /// applies to a topic of this cluster's own stays local.
-    pub fn adopt_grants(&mut self, settings: &MirrorSettings) {
+    pub fn adopt_grants(&mut self, settings: &MirrorSettings) -> Result<(), String> {
         let image = self.image();
         let is_of_copies = |acl| topics_under(acl, image).map(|id| self.copy(id).is_some()).min() == Some(true);
         let grants = image.acls.iter().filter(|(id, acl)| {
@@ -51,25 +51,29 @@ impl MirrorChange<'_> {
                 && !image.mirrors.acls.get(id).is_some_and(|owner| image.mirrors.is_running(owner))
         });
         let grants = grants.filter(|(_, acl)| !settings.is_partial() || names_one_topic(acl));
-        let adopted = grants.filter(|(_, acl)| settings.acls.contains(&acl.resource_name) && is_of_copies(acl));
-        for id in Vec::from_iter(adopted.map(|(id, _)| id)) {
+        let adopted =
+            try_filter(grants, |(_, acl)| Ok(settings.acls.contains(&acl.resource_name)? && is_of_copies(acl)))?;
+        for id in Vec::from_iter(adopted.into_iter().map(|(id, _)| id)) {
             self.write(vec![acl_record(id, Some(self.mirror))]);
         }
+        Ok(())
     }
 
     /// A stopped or deleted mirror of the same source has left its grants behind. This mirror takes over those that it selects, unless they
     /// apply only to this cluster's own topics.
-    fn inherit_grants(&mut self, settings: &MirrorSettings) {
+    fn inherit_grants(&mut self, settings: &MirrorSettings) -> Result<(), String> {
         let (image, mirrors) = (self.image(), &self.image().mirrors);
         let is_orphan = |id| {
             mirrors.source_of_acl(id) == Some(&settings.source_cluster_id) && !mirrors.is_running(&mirrors.acls[&id])
         };
         let grants = image.acls.iter().filter(|(id, acl)| acl.permission == Permission::Allow as i8 && is_orphan(*id));
-        let inherited = grants
-            .filter(|(_, acl)| !settings.is_partial() && settings.selects_acl(acl) && !has_only_own_topics(acl, image));
-        for id in Vec::from_iter(inherited.map(|(id, _)| id)) {
+        let inherited = try_filter(grants, |(_, acl)| {
+            Ok(!settings.is_partial() && settings.selects_acl(acl)? && !has_only_own_topics(acl, image))
+        })?;
+        for id in Vec::from_iter(inherited.into_iter().map(|(id, _)| id)) {
             self.write(vec![acl_record(id, Some(self.mirror))]);
         }
+        Ok(())
     }
 
     /// It removes only ACLs that this mirror owns. It copies none if one is invalid here, because that may be a denial.
@@ -92,8 +96,8 @@ impl MirrorChange<'_> {
             acl_of(&creation, self.image().metadata_version()).map_err(reason)
         };
         let wanted: BTreeSet<Acl> =
-            acls.iter().filter(|acl| settings.selects_acl(acl)).map(convert).collect::<Result<_, _>>()?;
-        self.inherit_grants(settings);
+            try_filter(acls, |acl| settings.selects_acl(acl))?.into_iter().map(convert).collect::<Result<_, _>>()?;
+        self.inherit_grants(settings)?;
         let image = self.image();
         let is_ours = |id| image.mirrors.acls.get(&id).is_some_and(|owner| owner == self.mirror);
         let is_denial = |acl: &Acl| acl.permission == Permission::Deny as i8;

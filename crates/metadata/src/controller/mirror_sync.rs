@@ -38,7 +38,7 @@ impl MirrorChange<'_> {
                 let factor = topic.partitions.values().next().map(|p| (p.replicas.len() - p.adding.len()) as i16);
                 (topic.id, topic.partition_count(), factor)
             }
-            None if settings.selects_topic(&source.name) && source.partitions > 0 => {
+            None if settings.selects_topic(&source.name)? && source.partitions > 0 => {
                 self.controller.check_new_name(&source.name).map_err(reason)?;
                 let (topic_id, mirror) = (self.controller.random_uuid(), self.mirror.to_owned());
                 let copy = MirrorTopic { mirror, state: TopicState::Mirroring, source_id: source.source_id };

@@ -17,8 +17,8 @@ use crate::snapshot::partition_record;
 /// A source's epoch above this would leave no room for failovers.
 pub(super) const EPOCH_MAX: LeaderEpoch = LeaderEpoch(i32::MAX / 2 - 2 * PROMOTION_EPOCH_JUMP);
 const MIRRORS_MAX: usize = 100;
-/// The limit on the patterns of all mirrors. Each broker holds up to 128 times as much for them.
-const PATTERN_BYTES_MAX: usize = 512 << 10;
+/// The limit on the patterns of all mirrors. Each broker holds up to 450 times as much for them.
+const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 /// One command in progress.
 pub(super) struct MirrorChange<'a> {
@@ -65,7 +65,7 @@ impl MirrorChange<'_> {
             _ if !self.image().mirrors.is_running(mirror) => return Err(format!("the mirror {mirror} is stopped")),
             (Action::Reverse(topics), Some(stored)) => {
                 self.reverse(topics)?;
-                self.adopt_grants(&MirrorSettings::parse(&stored)?);
+                self.adopt_grants(&MirrorSettings::parse(&stored)?)?;
             }
             (Action::RecordLags(lags), _) => self.record_lags(lags),
             (Action::RaiseEpochs(epochs), _) => self.raise_epochs(epochs),

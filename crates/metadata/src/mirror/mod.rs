@@ -10,7 +10,7 @@ mod state;
 
 pub use codec::Wire;
 pub use command::{Action, Command, CommandResult, CutReport, ReversedTopic, SourceAcls, SourceTopic};
-pub use patterns::Patterns;
+pub use patterns::{Patterns, try_filter};
 pub use report::{MirrorReport, PartitionReport, PartitionState, Query, Report, SyncLayout, TopicReport};
 pub use settings::MirrorSettings;
 pub use state::{Cut, Fence, KEY_PREFIX, MirrorTopic, Mirrors, OpenTransaction, StoredLag, TopicState};

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use security::acl::{Acl, Permission, ResourceType};
 
-use super::Patterns;
+use super::{Patterns, try_filter};
 use crate::config::{client_login, client_protocol, split_host_port, topic_key, topic_keys};
 
 pub const BOOTSTRAP_SERVERS: &str = "bootstrap.servers";
@@ -136,8 +136,8 @@ impl Selection {
         self.include.is_empty()
     }
 
-    pub fn contains(&self, name: &str) -> bool {
-        self.include.matches(name) && !self.exclude.matches(name)
+    pub fn contains(&self, name: &str) -> Result<bool, String> {
+        Ok(self.include.matches(name)? && !self.exclude.matches(name)?)
     }
 }
 
@@ -149,9 +149,9 @@ pub struct CopiedSettings {
 
 impl CopiedSettings {
     pub(super) fn parse(excluded: &str) -> Result<CopiedSettings, String> {
-        let patterns = Patterns::parse(excluded).map_err(|why| format!("{PROPERTIES_EXCLUDE}: {why}"))?;
         let keys = topic_keys().iter().map(|key| key.name);
-        Ok(CopiedSettings { excluded: keys.filter(|key| patterns.matches(key)).collect() })
+        let excluded = Patterns::parse(excluded).and_then(|patterns| try_filter(keys, |key| patterns.matches(key)));
+        Ok(CopiedSettings { excluded: excluded.map_err(|why| format!("{PROPERTIES_EXCLUDE}: {why}"))? })
     }
 
     pub fn contains(&self, key: &str) -> bool {
@@ -248,20 +248,21 @@ impl MirrorSettings {
         !self.reversed_topics.is_empty()
     }
 
-    pub fn selects_topic(&self, name: &str) -> bool {
-        !crate::is_system_topic(name)
-            && self.topics.contains(name)
-            && (!self.is_partial() || self.reversed_topics.matches(name))
+    pub fn selects_topic(&self, name: &str) -> Result<bool, String> {
+        Ok(!crate::is_system_topic(name)
+            && self.topics.contains(name)?
+            && (!self.is_partial() || self.reversed_topics.matches(name)?))
     }
 
     /// The cluster's own ACLs are never copied. A denial is copied whatever its name, because its prefix or wildcard may cover a
     /// selected resource.
-    pub fn selects_acl(&self, acl: &Acl) -> bool {
+    pub fn selects_acl(&self, acl: &Acl) -> Result<bool, String> {
         let kinds = [ResourceType::Topic, ResourceType::Group, ResourceType::TransactionalId].map(|kind| kind as i8);
-        let is_denial = acl.permission == Permission::Deny as i8 && !self.acls.exclude.matches(&acl.resource_name);
-        !self.acls.is_empty()
+        let (name, is_denial) = (&acl.resource_name, acl.permission == Permission::Deny as i8);
+        Ok(!self.acls.is_empty()
             && kinds.contains(&acl.resource_type)
-            && (is_denial || self.acls.contains(&acl.resource_name))
+            && (is_denial || self.acls.include.matches(name)?)
+            && !self.acls.exclude.matches(name)?)
     }
 }
 

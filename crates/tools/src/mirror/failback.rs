@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use chronicle::quarantine::EntryInfo;
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID, safer_value};
-use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport};
+use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState, TopicReport, try_filter};
 use protocol::{LeaderEpoch, Offset};
 
 use super::failover::{cuts, require_stopped};
@@ -197,7 +197,7 @@ fn warn_of_uncopied(
 ) -> Result<(), String> {
     let is_copied = |name| forward.topics.contains_key(name) || reversal.existing.topics.get(name).is_some_and(is_copy);
     let selection = settings_of(forward)?;
-    let left = Vec::from_iter(local.keys().filter(|name| selection.selects_topic(name) && !is_copied(*name)));
+    let left = try_filter(local.keys().filter(|name| !is_copied(*name)), |name| selection.selects_topic(name))?;
     if reversal.is_whole && !left.is_empty() {
         warn(
             terminal,

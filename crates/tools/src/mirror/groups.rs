@@ -116,7 +116,7 @@ pub fn require_stable(
     let mut groups =
         cluster.client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
     groups.retain(|group| {
-        !is_share(group) && selection.as_ref().is_none_or(|selection| selection.contains(&group.group_id))
+        !is_share(group) && selection.as_ref().is_none_or(|selection| selection.contains(&group.group_id) != Ok(false))
     });
     let results =
         ask_each(&mut cluster.client, &groups, |client, group| client.has_pending_offsets(&group.group_id, &keys));

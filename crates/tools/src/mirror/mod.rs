@@ -75,7 +75,7 @@ impl Scope {
     }
 
     fn contains(&self, topic: &str) -> bool {
-        self.0.as_ref().is_none_or(|patterns| patterns.matches(topic))
+        self.0.as_ref().is_none_or(|patterns| patterns.matches_without_limit(topic))
     }
 
     /// Keeps the selected topics that are or were copies.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metadata::mirror::settings::*;
-use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, Query, ReversedTopic};
+use metadata::mirror::{Action, Cut, MirrorReport, PartitionState, Query, ReversedTopic, try_filter};
 use protocol::error::ErrorCode;
 use security::acl::{AclFilter, Permission};
 
@@ -138,9 +138,8 @@ pub fn check_grants(old: &mut Cluster, new: &mut Cluster, settings: &MirrorSetti
     };
     let copied =
         new.query(Query { with_acls: true, ..Query::default() })?.mirrors.into_values().flat_map(|m| m.copied_acls);
-    let revoked = copied
-        .filter(|acl| acl.permission == Permission::Allow as i8 && settings.selects_acl(acl) && !ours.contains(acl));
-    match listed(revoked) {
+    let revoked = copied.filter(|acl| acl.permission == Permission::Allow as i8 && !ours.contains(acl));
+    match listed(try_filter(revoked, |acl| settings.selects_acl(acl))?) {
         revoked if revoked.is_empty() => Ok(()),
         revoked => Err(format!(
             "the reverse mirror would bring back grants that the old source has revoked: {revoked}. Remove them from the cluster that takes over, or add them to the old source again"

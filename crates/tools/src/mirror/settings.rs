@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use metadata::mirror::settings::*;
-use metadata::mirror::{MirrorReport, Query};
+use metadata::mirror::{MirrorReport, Query, try_filter};
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::MetadataRequest;
@@ -120,20 +120,21 @@ pub fn probe(name: &str, values: &Values, terminal: &mut Terminal<'_>) -> Result
     if versions.is_some_and(|versions| versions.common(ApiKey::Fetch).unwrap_or(0) < FETCH_VERSION_MIN) {
         return Err(format!("the source lacks Fetch {FETCH_VERSION_MIN}; a mirror needs Apache Kafka 2.8 or newer"));
     }
-    let denied = denied_topics(&mut source, &settings).map_err(|error| format!("{address}: {error}"))?;
+    let denied = denied_topics(&mut source).map_err(|error| format!("{address}: {error}"))?;
+    let denied = try_filter(denied, |name| settings.selects_topic(name))?;
     if !denied.is_empty() {
         warn(terminal, format_args!("the mirror's user needs Read and DescribeConfigs on {}", listed(denied)));
     }
     Ok(Some(source))
 }
 
-fn denied_topics(source: &mut Cluster, settings: &MirrorSettings) -> Result<Vec<String>, ClientError> {
+fn denied_topics(source: &mut Cluster) -> Result<Vec<String>, ClientError> {
     let build = |_| MetadataRequest { topics: None, include_topic_authorized_operations: true, ..Default::default() };
     let answer = source.client.call("metadata", Target::Any, build, |_| ErrorCode::None)?;
     let needed = 1 << Operation::Read as i32 | 1 << Operation::DescribeConfigs as i32;
     let is_denied = |operations: i32| operations >= 0 && operations & needed != needed;
     let denied = answer.get()?.topics.into_iter().filter(|topic| is_denied(topic.topic_authorized_operations));
-    Ok(denied.filter_map(|topic| Some(topic.name?.into_owned())).filter(|name| settings.selects_topic(name)).collect())
+    Ok(denied.filter_map(|topic| Some(topic.name?.into_owned())).collect())
 }
 
 /// Refuses a source that copies selected topics from this cluster. A source that hides its mirrors passes, and the brokers then
@@ -146,9 +147,11 @@ pub fn check_loop(local: &mut Cluster, source: &mut Cluster, values: &Values) ->
             continue;
         }
         let theirs = MirrorSettings::parse(&stored(&mirror))?;
-        let is_copied = |topic: &String| mirror.topics.get(topic).map_or(theirs.selects_topic(topic), is_copy);
+        let is_copied = |topic: &String| {
+            mirror.topics.get(topic).map_or_else(|| theirs.selects_topic(topic), |topic| Ok(is_copy(topic)))
+        };
         let topics = local.topics()?.into_keys().chain(source.topics()?.into_keys());
-        if let Some(topic) = topics.filter(is_copied).find(|topic| ours.selects_topic(topic)) {
+        if let Some(topic) = try_filter(topics, |topic| Ok(is_copied(topic)? && ours.selects_topic(topic)?))?.first() {
             return Err(format!(
                 "the source's mirror {name} copies {topic} from this cluster, so the two would form a loop; select other topics"
             ));

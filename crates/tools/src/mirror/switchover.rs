@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use metadata::mirror::settings::{BOOTSTRAP_SERVERS, SOURCE_CLUSTER_ID};
-use metadata::mirror::{Action, MirrorReport, MirrorSettings, PartitionState, Query, TopicState};
+use metadata::mirror::{Action, MirrorReport, MirrorSettings, PartitionState, Query, TopicState, try_filter};
 use protocol::wire::Uuid;
 
 use super::failover::{await_stop, cuts};
@@ -216,8 +216,8 @@ impl Switchover<'_> {
             self.fenced.remove(&topic.source_id);
         }
         let selection = settings_of(&mirror)?;
-        let mut selected = originals.keys().filter(|name| self.scope.contains(name) && selection.selects_topic(name));
-        if let Some(name) = selected.find(|name| !mirror.topics.contains_key(*name)) {
+        let uncopied = originals.keys().filter(|name| self.scope.contains(name) && !mirror.topics.contains_key(*name));
+        if let Some(name) = try_filter(uncopied, |name| selection.selects_topic(name))?.first() {
             return Err(format!("the source's topic {name} has no copy"));
         }
         mirror.topics.retain(|_, topic| is_copy(topic));
