@@ -311,3 +311,34 @@ impl MirrorChange<'_> {
 fn keys_of(topic: &Topic) -> impl Iterator<Item = PartitionKey> {
     topic.partitions.keys().map(|number| PartitionKey::new(topic.id, *number))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::tests::{Cluster, settings};
+    use crate::mirror::settings::{BOOTSTRAP_SERVERS, TOPICS_INCLUDE};
+
+    #[test]
+    fn the_patterns_of_all_mirrors_share_a_limit() {
+        let mut cluster = Cluster::new(settings());
+        let mut run = |mirror: usize, action| {
+            let (command, now) = (Command { mirror: format!("m{mirror}"), action }, Now { mono_ms: 0, wall_ms: 0 });
+            let result = run_mirror_command(&mut cluster.controller, command, "destination", now);
+            cluster.append(result.records);
+            result.response.error
+        };
+        let create = || {
+            let list = "abcdefghi,".repeat(3_200);
+            let values = [(BOOTSTRAP_SERVERS, "source:9092"), (SOURCE_CLUSTER_ID, "source"), (TOPICS_INCLUDE, &list)];
+            Action::Create(values.map(|(key, value)| (key.to_owned(), value.to_owned())).into())
+        };
+        let select = |list: String| Action::Alter([(TOPICS_INCLUDE.to_owned(), Some(list))].into());
+        for mirror in 0..8 {
+            assert_eq!(run(mirror, create()), None);
+        }
+        assert_eq!(run(8, create()).as_deref(), Some("the patterns of all mirrors may have 256 KiB together"));
+        assert_eq!(run(0, select("jklmnopqr,".repeat(3_200))), None, "a list makes room for its replacement");
+        assert_eq!(run(0, select("orders".to_owned())), None);
+        assert_eq!(run(8, create()), None);
+    }
+}

@@ -25,8 +25,7 @@ const CREDIT_PER_NAME_BYTE: i64 = 16;
 #[derive(Clone, Debug)]
 pub struct Patterns(Option<Arc<Mutex<Matcher>>>);
 
-/// A lazy DFA with a limit on its work. Each name earns credit, and each transition that is not cached spends some. Twenty million
-/// take a few tenths of a second.
+/// A lazy DFA with a limit on its work. Each name earns credit, and each transition that is not cached spends some.
 #[derive(Debug)]
 struct Matcher {
     dfa: DFA,
