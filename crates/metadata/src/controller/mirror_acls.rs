@@ -41,22 +41,27 @@ fn has_only_own_topics(acl: &Acl, image: &MetadataImage) -> bool {
 }
 
 impl MirrorChange<'_> {
-    /// The grants on an old source's topics become the mirror's, so that a revocation on the new source reaches them. A grant that also
-    /// applies to a topic of this cluster's own stays local.
-    pub fn adopt_grants(&mut self, settings: &MirrorSettings) -> Result<(), String> {
+    /// Returns the grants on topics that the mirror selects and no running mirror owns.
+    pub fn adoptable_grants(&self, settings: &MirrorSettings) -> Result<Vec<(Uuid, Acl)>, String> {
         let image = self.image();
-        let is_of_copies = |acl| topics_under(acl, image).map(|id| self.copy(id).is_some()).min() == Some(true);
         let grants = image.acls.iter().filter(|(id, acl)| {
             acl.permission == Permission::Allow as i8
                 && !image.mirrors.acls.get(id).is_some_and(|owner| image.mirrors.is_running(owner))
+                && (!settings.is_partial() || names_one_topic(acl))
+                && topics_under(acl, image).next().is_some()
         });
-        let grants = grants.filter(|(_, acl)| !settings.is_partial() || names_one_topic(acl));
-        let adopted =
-            try_filter(grants, |(_, acl)| Ok(settings.acls.contains(&acl.resource_name)? && is_of_copies(acl)))?;
-        for id in Vec::from_iter(adopted.into_iter().map(|(id, _)| id)) {
-            self.write(vec![acl_record(id, Some(self.mirror))]);
+        let selected = try_filter(grants, |(_, acl)| settings.acls.contains(&acl.resource_name))?;
+        Ok(selected.into_iter().map(|(id, acl)| (id, acl.clone())).collect())
+    }
+
+    /// The grants on an old source's topics become the mirror's, so that a revocation on the new source reaches them. A grant that also
+    /// applies to a topic of this cluster's own stays local.
+    pub fn adopt_grants(&mut self, grants: Vec<(Uuid, Acl)>) {
+        for (id, acl) in grants {
+            if topics_under(&acl, self.image()).all(|topic| self.copy(topic).is_some()) {
+                self.write(vec![acl_record(id, Some(self.mirror))]);
+            }
         }
-        Ok(())
     }
 
     /// A stopped or deleted mirror of the same source has left its grants behind. This mirror takes over those that it selects, unless they

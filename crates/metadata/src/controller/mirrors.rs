@@ -64,8 +64,10 @@ impl MirrorChange<'_> {
             (Action::RecordCuts(cuts), _) => self.record_cuts(cuts),
             _ if !self.image().mirrors.is_running(mirror) => return Err(format!("the mirror {mirror} is stopped")),
             (Action::Reverse(topics), Some(stored)) => {
-                self.reverse(topics)?;
-                self.adopt_grants(&MirrorSettings::parse(&stored)?)?;
+                // The match can fail, so it comes first. The tool does not repeat a command whose topics are reversed.
+                let grants = self.adoptable_grants(&MirrorSettings::parse(&stored)?)?;
+                self.reverse(topics);
+                self.adopt_grants(grants);
             }
             (Action::RecordLags(lags), _) => self.record_lags(lags),
             (Action::RaiseEpochs(epochs), _) => self.raise_epochs(epochs),
@@ -244,15 +246,14 @@ impl MirrorChange<'_> {
         }
     }
 
-    fn reverse(&mut self, topics: Vec<ReversedTopic>) -> Result<(), String> {
+    fn reverse(&mut self, topics: Vec<ReversedTopic>) {
         for topic in topics {
-            let name = self.topic(topic.id)?.name.clone();
+            let name = self.topic(topic.id).map_or_else(|_| topic.id.to_string(), |found| found.name.clone());
             match self.reversal_records(&topic) {
                 Ok(records) => self.write(records),
                 Err(why) => drop(self.result.refused.insert(name, why)),
             }
         }
-        Ok(())
     }
 
     fn reversal_records(
@@ -314,31 +315,80 @@ fn keys_of(topic: &Topic) -> impl Iterator<Item = PartitionKey> {
 
 #[cfg(test)]
 mod tests {
+    use protocol::messages::CreateAclsRequest;
+    use protocol::messages::create_acls_request::AclCreation;
+
     use super::*;
-    use crate::controller::tests::{Cluster, settings};
-    use crate::mirror::settings::{BOOTSTRAP_SERVERS, TOPICS_INCLUDE};
+    use crate::controller::tests::{Cluster, settings, settings_with};
+    use crate::mirror::settings::{ACLS_INCLUDE, BOOTSTRAP_SERVERS, TOPICS_INCLUDE};
+
+    fn run(cluster: &mut Cluster, mirror: usize, action: Action) -> Option<String> {
+        let (command, now) = (Command { mirror: format!("m{mirror}"), action }, Now { mono_ms: 0, wall_ms: 0 });
+        let result = run_mirror_command(&mut cluster.controller, command, "destination", now);
+        cluster.append(result.records);
+        result.response.error
+    }
+
+    fn create(key: &str, list: &str) -> Action {
+        let values = [(BOOTSTRAP_SERVERS, "source:9092"), (SOURCE_CLUSTER_ID, "source"), (key, list)];
+        Action::Create(values.map(|(key, value)| (key.to_owned(), value.to_owned())).into())
+    }
+
+    fn alter(key: &str, list: &str) -> Action {
+        Action::Alter([(key.to_owned(), Some(list.to_owned()))].into())
+    }
 
     #[test]
     fn the_patterns_of_all_mirrors_share_a_limit() {
-        let mut cluster = Cluster::new(settings());
-        let mut run = |mirror: usize, action| {
-            let (command, now) = (Command { mirror: format!("m{mirror}"), action }, Now { mono_ms: 0, wall_ms: 0 });
-            let result = run_mirror_command(&mut cluster.controller, command, "destination", now);
-            cluster.append(result.records);
-            result.response.error
-        };
-        let create = || {
-            let list = "abcdefghi,".repeat(3_200);
-            let values = [(BOOTSTRAP_SERVERS, "source:9092"), (SOURCE_CLUSTER_ID, "source"), (TOPICS_INCLUDE, &list)];
-            Action::Create(values.map(|(key, value)| (key.to_owned(), value.to_owned())).into())
-        };
-        let select = |list: String| Action::Alter([(TOPICS_INCLUDE.to_owned(), Some(list))].into());
+        let (cluster, long) = (&mut Cluster::new(settings()), "abcdefghi,".repeat(3_200));
         for mirror in 0..8 {
-            assert_eq!(run(mirror, create()), None);
+            assert_eq!(run(cluster, mirror, create(TOPICS_INCLUDE, &long)), None);
         }
-        assert_eq!(run(8, create()).as_deref(), Some("the patterns of all mirrors may have 256 KiB together"));
-        assert_eq!(run(0, select("jklmnopqr,".repeat(3_200))), None, "a list makes room for its replacement");
-        assert_eq!(run(0, select("orders".to_owned())), None);
-        assert_eq!(run(8, create()), None);
+        let refusal = run(cluster, 8, create(TOPICS_INCLUDE, &long));
+        assert_eq!(refusal.as_deref(), Some("the patterns of all mirrors may have 256 KiB together"));
+        let replacement = alter(TOPICS_INCLUDE, &"jklmnopqr,".repeat(3_200));
+        assert_eq!(run(cluster, 0, replacement), None, "a list makes room for its replacement");
+        assert_eq!(run(cluster, 0, alter(TOPICS_INCLUDE, "orders")), None);
+        assert_eq!(run(cluster, 8, create(TOPICS_INCLUDE, &long)), None);
+    }
+
+    #[test]
+    fn a_reversal_takes_over_the_grants_of_its_topics_or_changes_nothing() {
+        let authorizer = ("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
+        let (cluster, mut rng) = (&mut Cluster::new(settings_with(authorizer)), fastrand::Rng::with_seed(1));
+        let costly = format!(".*(?:_{})?[a-m].{{20}}X", "|".repeat(30_000));
+        assert_eq!(run(cluster, 0, create(ACLS_INCLUDE, &costly)), None);
+        cluster.start(NodeId(1), -1);
+        for name in (0..20).map(|_| String::from_iter((0..200).map(|_| rng.lowercase()))) {
+            cluster.create(&name, 1, 1, &[]);
+            let read = AclCreation {
+                resource_type: 2,
+                resource_name: name.into(),
+                resource_pattern_type: 3,
+                principal: "User:alice".into(),
+                host: "*".into(),
+                operation: 3,
+                permission_type: 3,
+                ..Default::default()
+            };
+            let request = CreateAclsRequest { creations: vec![read], ..Default::default() };
+            let records = cluster.controller.create_acls(&request).records;
+            cluster.append(records);
+        }
+        let mut ids = Vec::from_iter(cluster.committed.topic_ids.values().copied());
+        assert_eq!(run(cluster, 0, Action::Fence(ids.iter().map(|id| (*id, "source".to_owned())).collect())), None);
+        // One topic has been deleted since the tool listed it.
+        ids.insert(10, Uuid([9; 16]));
+        let reverse = || {
+            let cuts = BTreeMap::from([(0, Cut { is_complete: true, offset: Offset::ZERO, ..Cut::default() })]);
+            Action::Reverse(
+                ids.iter().map(|id| ReversedTopic { id: *id, source_id: *id, cuts: cuts.clone() }).collect(),
+            )
+        };
+        let owned = |cluster: &Cluster| (cluster.committed.mirrors.topics.len(), cluster.committed.mirrors.acls.len());
+        assert!(run(cluster, 0, reverse()).is_some_and(|why| why.contains("take too long")));
+        assert_eq!(owned(cluster), (0, 0));
+        assert_eq!(run(cluster, 0, alter(ACLS_INCLUDE, ".*")), None);
+        assert_eq!((run(cluster, 0, reverse()), owned(cluster)), (None, (20, 20)));
     }
 }

@@ -87,16 +87,17 @@ impl Cluster {
     }
 
     pub fn registration(broker: NodeId, incarnation: u8, previous_epoch: i64) -> BrokerRegistrationRequest<'static> {
-        let feature = |f: &crate::features::Feature| broker_registration_request::Feature {
-            name: f.name.into(),
-            min_supported_version: f.min,
-            max_supported_version: f.max,
+        let supported = SUPPORTED.iter().map(|feature| (feature.name, feature.min, feature.max));
+        let feature = |(name, min, max): (&'static str, _, _)| broker_registration_request::Feature {
+            name: name.into(),
+            min_supported_version: min,
+            max_supported_version: max,
             ..Default::default()
         };
         BrokerRegistrationRequest {
             broker_id: broker.0,
             incarnation_id: Uuid([incarnation; 16]),
-            features: SUPPORTED.iter().map(feature).collect(),
+            features: supported.chain([(crate::mirror::FEATURE, 0, 0)]).map(feature).collect(),
             rack: None,
             log_dirs: vec![Uuid([100 + broker.0 as u8; 16])],
             previous_broker_epoch: previous_epoch,

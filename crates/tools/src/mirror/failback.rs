@@ -86,7 +86,9 @@ pub fn run(
             Err(why) => warn(terminal, format_args!("the log starts of the two clusters cannot be compared: {why}")),
         }
     }
-    warn_of_uncopied(&local, &forward, &reversal, terminal)?;
+    if let Err(why) = warn_of_uncopied(&local, &forward, &reversal, terminal) {
+        warn(terminal, format_args!("topics that have no copy stay writable here, and they cannot be listed: {why}"));
+    }
     print_replays(old, &forward, &options, terminal)
 }
 

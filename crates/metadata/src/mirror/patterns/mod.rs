@@ -2,6 +2,7 @@
 
 mod merge;
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
 
@@ -19,7 +20,7 @@ const AUTOMATON_BYTES_PER_BYTE: usize = 64;
 const CACHE_BYTES_PER_BYTE: usize = 384;
 /// A list may save up this much credit for each byte of its automaton's limit.
 const CREDIT_PER_AUTOMATON_BYTE: i64 = 16;
-const CREDIT_PER_NAME_BYTE: i64 = 16;
+const CREDIT_PER_NAME: i64 = 4_096;
 
 /// A comma-separated list of regular expressions, each of which must match a whole name.
 #[derive(Clone, Debug)]
@@ -32,8 +33,10 @@ struct Matcher {
     cache: Cache,
     credit: i64,
     credit_max: i64,
-    /// The size of the largest state so far, which is the price of a transition.
+    /// The size of the largest state so far. A transition costs this and `repeated_branches`.
     state_bytes_max: usize,
+    /// Branches such as those of `(|||)` take time, but add nothing to a state.
+    repeated_branches: usize,
 }
 
 impl Patterns {
@@ -49,12 +52,13 @@ impl Patterns {
             .configure(config.nfa_size_limit(Some(bytes_max)))
             .build_from_hir(&merge::merge_entries(&entries))
             .map_err(|_| too_large())?;
+        let repeated_branches = states.states().iter().map(count_repeated_branches).sum();
         let config = DFA::config()
             .cache_capacity(BYTES_BASE + CACHE_BYTES_PER_BYTE * text.len())
             .skip_cache_capacity_check(true);
         let dfa = DFA::builder().configure(config).build_from_nfa(states).map_err(|_| too_large())?;
-        let credit = CREDIT_PER_AUTOMATON_BYTE * bytes_max as i64;
-        let matcher = Matcher { cache: dfa.create_cache(), dfa, credit, credit_max: credit, state_bytes_max: 0 };
+        let (cache, credit) = (dfa.create_cache(), CREDIT_PER_AUTOMATON_BYTE * bytes_max as i64);
+        let matcher = Matcher { dfa, cache, credit, credit_max: credit, state_bytes_max: 0, repeated_branches };
         Ok(Patterns(Some(Arc::new(Mutex::new(matcher)))))
     }
 
@@ -82,7 +86,7 @@ impl Matcher {
     fn matches(&mut self, name: &str) -> Option<bool> {
         let Matcher { dfa, cache, .. } = self;
         let table_bytes = 4 * dfa.byte_classes().alphabet_len().next_power_of_two();
-        self.credit = self.credit_max.min(self.credit + CREDIT_PER_NAME_BYTE * name.len() as i64);
+        self.credit = self.credit_max.min(self.credit + CREDIT_PER_NAME);
         let mut state = dfa.start_state(cache, &start::Config::new().anchored(Anchored::Yes)).ok()?;
         for byte in name.bytes() {
             if state.is_match() || state.is_dead() {
@@ -95,12 +99,17 @@ impl Matcher {
                 next = dfa.next_state(cache, state, byte).ok()?;
                 self.state_bytes_max =
                     self.state_bytes_max.max(cache.memory_usage().saturating_sub(bytes + table_bytes));
-                self.credit -= self.state_bytes_max as i64;
+                self.credit -= (self.state_bytes_max + self.repeated_branches) as i64;
             }
             state = next;
         }
         Some(state.is_match() || dfa.next_eoi_state(cache, state).ok()?.is_match())
     }
+}
+
+fn count_repeated_branches(state: &thompson::State) -> usize {
+    let thompson::State::Union { alternates } = state else { return 0 };
+    alternates.len() - BTreeSet::from_iter(alternates).len()
 }
 
 /// Returns the items that a fallible test accepts.
@@ -145,15 +154,21 @@ impl ast::Visitor for UnicodeCheck {
 
 /// A comma within brackets belongs to its expression, as in `a{1,3}`.
 fn entries(text: &str) -> impl Iterator<Item = &str> {
-    let (mut depth, mut is_escaped) = (0, false);
+    let (mut brackets, mut classes, mut is_escaped) = (0u32, 0u32, false);
+    // The two characters before this one. An escaped one counts as a letter.
+    let mut previous = ['a'; 2];
     let parts = text.split(move |c| {
-        let is_literal = std::mem::replace(&mut is_escaped, false);
+        let c = if std::mem::replace(&mut is_escaped, false) { 'a' } else { c };
+        let begins_class = matches!(previous, [_, '['] | ['[', '^']);
+        previous = [previous[1], c];
         match c {
-            _ if is_literal => {}
             '\\' => is_escaped = true,
-            '(' | '[' | '{' => depth += 1,
-            ')' | ']' | '}' => depth -= 1,
-            _ => return c == ',' && depth == 0,
+            '[' => classes += 1,
+            ']' if !begins_class => classes = classes.saturating_sub(1),
+            _ if classes > 0 => {}
+            '(' | '{' => brackets += 1,
+            ')' | '}' => brackets = brackets.saturating_sub(1),
+            _ => return c == ',' && brackets == 0,
         }
         false
     });
@@ -173,6 +188,12 @@ mod tests {
         assert!(["a)|(b", "(?iu)a", "(?x)( ?u)a", "(?u:a)", "[ä]"].iter().all(|list| Patterns::parse(list).is_err()));
         let why = Patterns::parse("*").expect_err("invalid");
         assert_eq!(why, r#""*" is not a regular expression: repetition operator missing expression"#);
+    }
+
+    #[test]
+    fn a_literal_bracket_does_not_join_two_entries() {
+        let list = ["[^{]*-tmp", "[(]", "[)]", "a]", "a}", "[],]", "[^],]", r"[\[]", "[[:alpha:],]", "(a,[)],b)", "x"];
+        assert_eq!(Vec::from_iter(entries(&list.join(","))), list);
     }
 
     #[test]
@@ -249,6 +270,8 @@ mod tests {
                 );
             }
         }
-        assert!(selected(&|table| format!(".*[{}].{{20}}x", &table[..4]), 30).is_err());
+        assert!(selected(&|table| format!(".*{}.*-dr", table.replacen('.', ".*", 1)), 20).is_ok());
+        assert!(selected(&|table| format!(".*[{}].{{20}}x", &table[..4]), 100).is_err());
+        assert!(selected(&|_| format!(".*(?:_{})?[a-m].{{20}}x", "|".repeat(30_000)), 1).is_err());
     }
 }
