@@ -12,11 +12,11 @@ pub fn apply(config: &mut NodeConfig) {
     tracing::info!("the memory budget is {} MiB (zwirn.memory.max.bytes)", MemoryBudget::of(config).total() >> 20);
 }
 
-/// The cgroup's limit or half of the machine's memory, whichever is less. The other half is for the page cache.
+/// Half of the cgroup's limit or of the machine's memory. The other half is for the workers' buffers, the allocator and the page cache.
 fn find() -> Option<u64> {
     let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let of_cgroup = cgroup_limit(&own, |path| std::fs::read_to_string(path).ok());
-    [of_cgroup, platform::machine_memory().map(|bytes| bytes / 2)].into_iter().flatten().min()
+    Some([of_cgroup, platform::machine_memory()].into_iter().flatten().min()? / 2)
 }
 
 /// The lowest limit of the process's cgroup and of those above it, in version 1 or 2. `own` is `/proc/self/cgroup`. A container

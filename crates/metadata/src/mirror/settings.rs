@@ -150,8 +150,8 @@ pub struct CopiedSettings {
 impl CopiedSettings {
     pub(super) fn parse(excluded: &str) -> Result<CopiedSettings, String> {
         let keys = topic_keys().iter().map(|key| key.name);
-        let excluded = Patterns::parse(excluded).and_then(|patterns| try_filter(keys, |key| patterns.matches(key)));
-        Ok(CopiedSettings { excluded: excluded.map_err(|why| format!("{PROPERTIES_EXCLUDE}: {why}"))? })
+        let patterns = Patterns::parse(PROPERTIES_EXCLUDE, excluded)?;
+        Ok(CopiedSettings { excluded: try_filter(keys, |key| patterns.matches(key))? })
     }
 
     pub fn contains(&self, key: &str) -> bool {
@@ -192,7 +192,7 @@ impl MirrorSettings {
             values.get(key).map_or(default(), |value| value.trim())
         };
         let required = |key: &str| Some(text(key)).filter(|value| !value.is_empty()).ok_or(format!("{key} is missing"));
-        let patterns = |key: &str| Patterns::parse(text(key)).map_err(|why| format!("{key}: {why}"));
+        let patterns = |key| Patterns::parse(key, text(key));
         let selection =
             |include, exclude| Ok::<_, String>(Selection { include: patterns(include)?, exclude: patterns(exclude)? });
         let number = |key: &str, range: RangeInclusive<i32>| {

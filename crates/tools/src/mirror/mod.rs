@@ -47,7 +47,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 
 fn run(parsed: &Parsed, is_flag_form: bool, terminal: &mut Terminal<'_>) -> Result<(), String> {
     parsed.get("mirror").map(check_name).transpose()?;
-    let scope = &Scope(parsed.get("topics").map(Patterns::parse).transpose()?);
+    let scope = &Scope(parsed.get("topics").map(|list| Patterns::parse("--topics", list)).transpose()?);
     let default = if parsed.command == "failback" { 120 } else { 60 };
     let timeout = Duration::from_secs(parsed.number::<u32>("timeout")?.unwrap_or(default).into());
     let cluster = &mut Cluster::local(parsed)?;

@@ -24,7 +24,11 @@ const CREDIT_PER_NAME: i64 = 4_096;
 
 /// A comma-separated list of regular expressions, each of which must match a whole name.
 #[derive(Clone, Debug)]
-pub struct Patterns(Option<Arc<Mutex<Matcher>>>);
+pub struct Patterns {
+    /// The key or flag that has the list. Errors begin with it.
+    key: &'static str,
+    matcher: Option<Arc<Mutex<Matcher>>>,
+}
 
 /// A lazy DFA with a limit on its work. Each name earns credit, and each transition that is not cached spends some.
 #[derive(Debug)]
@@ -40,11 +44,35 @@ struct Matcher {
 }
 
 impl Patterns {
-    pub fn parse(text: &str) -> Result<Patterns, String> {
+    pub fn parse(key: &'static str, text: &str) -> Result<Patterns, String> {
+        let matcher =
+            entries(text).next().map(|_| Matcher::new(text)).transpose().map_err(|why| format!("{key}: {why}"))?;
+        Ok(Patterns { key, matcher: matcher.map(|matcher| Arc::new(Mutex::new(matcher))) })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.matcher.is_none()
+    }
+
+    /// It fails if the list has taken too much work for the names so far.
+    pub fn matches(&self, name: &str) -> Result<bool, String> {
+        let Some(matcher) = &self.matcher else { return Ok(false) };
+        let verdict = matcher.lock().expect("a search does not panic").matches(name);
+        verdict.ok_or_else(|| format!("{}: the patterns take too long; use fewer wildcards and repetitions", self.key))
+    }
+
+    /// A tool may take as long as its user's patterns need.
+    pub fn matches_without_limit(&self, name: &str) -> bool {
+        let Some(matcher) = &self.matcher else { return false };
+        let Matcher { dfa, cache, .. } = &mut *matcher.lock().expect("a search does not panic");
+        let found = dfa.try_search_fwd(cache, &Input::new(name).anchored(Anchored::Yes).earliest(true));
+        found.expect("the DFA has no quit bytes and no limit on clearing its cache").is_some()
+    }
+}
+
+impl Matcher {
+    fn new(text: &str) -> Result<Matcher, String> {
         let entries: Vec<Hir> = entries(text).map(parse_entry).collect::<Result<_, _>>()?;
-        if entries.is_empty() {
-            return Ok(Patterns(None));
-        }
         let bytes_max = BYTES_BASE + AUTOMATON_BYTES_PER_BYTE * text.len();
         let config = thompson::Config::new().utf8(false).which_captures(WhichCaptures::None);
         let too_large = || format!("the compiled list exceeds {} KiB; use smaller repetitions", bytes_max >> 10);
@@ -58,31 +86,9 @@ impl Patterns {
             .skip_cache_capacity_check(true);
         let dfa = DFA::builder().configure(config).build_from_nfa(states).map_err(|_| too_large())?;
         let (cache, credit) = (dfa.create_cache(), CREDIT_PER_AUTOMATON_BYTE * bytes_max as i64);
-        let matcher = Matcher { dfa, cache, credit, credit_max: credit, state_bytes_max: 0, repeated_branches };
-        Ok(Patterns(Some(Arc::new(Mutex::new(matcher)))))
+        Ok(Matcher { dfa, cache, credit, credit_max: credit, state_bytes_max: 0, repeated_branches })
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.0.is_none()
-    }
-
-    /// It fails if the list has taken too much work for the names so far.
-    pub fn matches(&self, name: &str) -> Result<bool, String> {
-        let Some(matcher) = &self.0 else { return Ok(false) };
-        let verdict = matcher.lock().expect("a search does not panic").matches(name);
-        verdict.ok_or_else(|| "the mirror's patterns take too long; use fewer wildcards and repetitions".to_owned())
-    }
-
-    /// A tool may take as long as its user's patterns need.
-    pub fn matches_without_limit(&self, name: &str) -> bool {
-        let Some(matcher) = &self.0 else { return false };
-        let Matcher { dfa, cache, .. } = &mut *matcher.lock().expect("a search does not panic");
-        let found = dfa.try_search_fwd(cache, &Input::new(name).anchored(Anchored::Yes).earliest(true));
-        found.expect("the DFA has no quit bytes and no limit on clearing its cache").is_some()
-    }
-}
-
-impl Matcher {
     fn matches(&mut self, name: &str) -> Option<bool> {
         let Matcher { dfa, cache, .. } = self;
         let table_bytes = 4 * dfa.byte_classes().alphabet_len().next_power_of_two();
@@ -179,15 +185,19 @@ fn entries(text: &str) -> impl Iterator<Item = &str> {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Patterns, String> {
+        Patterns::parse("list", text)
+    }
+
     #[test]
     fn patterns_match_whole_names_and_keep_their_own_commas() {
-        let patterns = Patterns::parse(r"orders.*, a{1,2}|b ,x\,y,grün-\d+,c|cd").expect("valid");
+        let patterns = parse(r"orders.*, a{1,2}|b ,x\,y,grün-\d+,c|cd").expect("valid");
         let matches = |name: &str| patterns.matches(name).expect("cheap");
         assert!(["orders-\n", "ordersü", "aa", "b", "x,y", "grün-1", "cd"].into_iter().all(matches));
         assert!(!["my-orders", "aaa", "ab", "x", ""].into_iter().any(matches));
-        assert!(["a)|(b", "(?iu)a", "(?x)( ?u)a", "(?u:a)", "[ä]"].iter().all(|list| Patterns::parse(list).is_err()));
-        let why = Patterns::parse("*").expect_err("invalid");
-        assert_eq!(why, r#""*" is not a regular expression: repetition operator missing expression"#);
+        assert!(["a)|(b", "(?iu)a", "(?x)( ?u)a", "(?u:a)", "[ä]"].iter().all(|list| parse(list).is_err()));
+        let why = parse("*").expect_err("invalid");
+        assert_eq!(why, r#"list: "*" is not a regular expression: repetition operator missing expression"#);
     }
 
     #[test]
@@ -224,7 +234,7 @@ mod tests {
         for _ in 0..2_000 {
             let entry = |_| String::from_iter((0..rng.usize(1..6)).map(|_| pieces[rng.usize(..pieces.len())]));
             let entries = Vec::from_iter((0..5).map(entry).filter(|entry| parse_entry(entry).is_ok()));
-            let list = Patterns::parse(&entries.join(",")).expect("valid");
+            let list = parse(&entries.join(",")).expect("valid");
             let alone = Vec::from_iter(entries.iter().map(|entry| DFA::new(&format!("^(?:{entry})$")).ok()));
             for name in names {
                 let finds =
@@ -243,9 +253,8 @@ mod tests {
 
     #[test]
     fn the_entries_of_a_list_share_its_size_limit() {
-        let list =
-            |entry: &dyn Fn(usize) -> String, count| Patterns::parse(&Vec::from_iter((0..count).map(entry)).join(","));
-        assert!(Patterns::parse("[a-z0-9._-]{1,249}").is_ok() && Patterns::parse("a{999}").is_ok());
+        let list = |entry: &dyn Fn(usize) -> String, count| parse(&Vec::from_iter((0..count).map(entry)).join(","));
+        assert!(parse("[a-z0-9._-]{1,249}").is_ok() && parse("a{999}").is_ok());
         assert!(list(&|n| format!("a{{99{n}}}"), 10).is_err_and(|why| why.contains("exceeds 68 KiB")));
         assert!(list(&|n| format!("{n}.*"), 4_000).is_ok() && list(&|n| "a".repeat(n), 250).is_ok());
     }
@@ -258,7 +267,7 @@ mod tests {
         let tables = Vec::from_iter((0..15_000).map(table));
         let selected = |entry: &dyn Fn(&str) -> String, count: usize| {
             let list = Vec::from_iter(tables[..count].iter().map(|table| entry(table))).join(",");
-            let patterns = Patterns::parse(&list).expect("valid");
+            let patterns = parse(&list).expect("valid");
             try_filter(&tables, |table| patterns.matches(&format!("prod.cdc.{table}"))).map(|all| all.len())
         };
         for shape in ["prod.cdc.@", ".*@", "(?i).*@.*", r"(dev|prod)\.\w+\.@(-v\d+)?"] {
