@@ -235,8 +235,8 @@ impl Channel {
         }
     }
 
-    /// Reads once from the socket, without the node lock.
-    pub fn receive(&mut self, at: &mut Intake<'_>) -> Result<Received, ReadEnd> {
+    /// Reads once from the socket, without the node lock. It adds the time for decryption and inspections to `took`.
+    pub fn receive(&mut self, at: &mut Intake<'_>, took: &mut Duration) -> Result<Received, ReadEnd> {
         if self.reader.has_frame() {
             // The node has to take the buffered frame first.
             return Ok(Received::default());
@@ -251,12 +251,14 @@ impl Channel {
             };
             let wanted = room.len();
             let read = match &mut self.encryption {
-                Encryption::Session(session) => session.read(&mut self.stream, at.wire, room),
-                _ => self.stream.read(room),
+                // Key updates and tiny records cost a hundred times as much as their bytes suggest.
+                Encryption::Session(session) => timed(took, || session.read_once(&mut self.stream, at.wire, room)),
+                _ => self.stream.read(room).map(Some),
             };
             let len = match read {
-                Ok(0) => return Err(ReadEnd::Closed),
-                Ok(n) => n,
+                Ok(None) => return Err(ReadEnd::More),
+                Ok(Some(0)) => return Err(ReadEnd::Closed),
+                Ok(Some(n)) => n,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Err(ReadEnd::Drained),
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(ReadEnd::Broken(error)),
@@ -271,16 +273,14 @@ impl Channel {
                 _ => len < wanted,
             };
             let bytes = if is_shared { &at.scratch[..len] } else { self.reader.own() };
-            let (inspections, took) = match at.records.as_deref_mut().filter(|_| self.is_authenticated) {
+            let inspections = match at.records.as_deref_mut().filter(|_| self.is_authenticated) {
                 Some(records) => {
-                    let before = Instant::now();
                     records.set_allowance(if self.may_decompress { INSPECTED_BYTES_MAX } else { 0 });
-                    (frames(bytes).map(|frame| Inspection::of(frame, records)).collect(), before.elapsed())
+                    timed(took, || frames(bytes).map(|frame| Inspection::of(frame, records)).collect())
                 }
-                None => Default::default(),
+                None => Vec::new(),
             };
-            let is_last = is_empty && !self.hung_up;
-            return Ok(Received { len, is_shared, is_last, inspections, took, lane: Lane::Ordinary });
+            return Ok(Received { len, is_shared, is_last: is_empty && !self.hung_up, inspections });
         }
     }
 
@@ -303,8 +303,7 @@ impl Channel {
             } = at.node.rights_of(id);
         }
         // An earlier read of this pass may have sent the client to the slow lane.
-        let is_out_of_turn =
-            received.lane == Lane::Ordinary && self.lane_client().is_some_and(|it| at.ready.is_slow(it));
+        let is_out_of_turn = at.lane == Lane::Ordinary && self.lane_client().is_some_and(|it| at.ready.is_slow(it));
         let is_held_back = is_out_of_turn || self.is_held_back(at.node);
         let (mut inspections, is_abandoned) = (received.inspections.into_iter(), self.is_abandoned());
         let mut take = |frame: Payload<'_>| match is_held_back {
@@ -343,6 +342,13 @@ impl Drop for Channel {
     }
 }
 
+fn timed<T>(total: &mut Duration, work: impl FnOnce() -> T) -> T {
+    let before = Instant::now();
+    let result = work();
+    *total += before.elapsed();
+    result
+}
+
 /// The result of one read.
 #[derive(Debug, Default)]
 pub struct Received {
@@ -353,9 +359,6 @@ pub struct Received {
     is_last: bool,
     /// One inspection per whole frame, or none if the read did not inspect records.
     inspections: Vec<Inspection>,
-    /// The time for the inspections.
-    pub took: Duration,
-    pub lane: Lane,
 }
 
 /// The thread's resources that a read uses.
@@ -375,6 +378,7 @@ pub struct HandOn<'a> {
     pub budget: &'a mut Budget,
     pub metrics: &'a mut Metrics,
     pub ready: &'a ReadyQueue,
+    pub lane: Lane,
     /// The number of frames passed to the node so far.
     pub frames: usize,
     /// The time that the node has taken for the requests among them.

@@ -76,7 +76,15 @@ pub struct Channels {
 }
 
 /// One read of each connection that was ready.
-pub type Pass = Vec<(Token, Result<(Received, Range<usize>), ReadEnd>)>;
+pub type Pass = Vec<ChannelRead>;
+
+pub struct ChannelRead {
+    token: Token,
+    lane: Lane,
+    /// The time for decryption and inspections, which a read without a result can take too.
+    took: Duration,
+    result: Result<(Received, Range<usize>), ReadEnd>,
+}
 
 impl Channels {
     pub fn new(node: &mut NodeLock) -> Channels {
@@ -193,21 +201,26 @@ impl Channels {
         let (mut over, (mut bytes, mut frames)) = (Vec::new(), self.interrupted.take().unwrap_or_default());
         let (mut took, mut turn) = (Duration::ZERO, TurnClock::default());
         loop {
-            for (token, received) in pass {
+            for ChannelRead { token, lane, took: receiving, result } in pass {
                 let Some(channel) = self.all.get_mut(&token) else { continue };
-                let end = match received {
-                    Err(end) => end,
+                took += receiving;
+                let end = match result {
+                    Err(end) if receiving.is_zero() => end,
+                    Err(end) => {
+                        self.ready.count(channel.lane_client(), lane, receiving, 0, clock::mono_ms);
+                        end
+                    }
                     Ok((received, place)) => {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
-                        let (lane, inspected, work) = (received.lane, received.took, received.len as u64 + CALL_WORK);
+                        let work = received.len as u64 + CALL_WORK;
                         let (budget, ready, turn) = (&mut self.budget, &self.ready, &mut turn);
-                        let mut at = HandOn { node, budget, metrics, ready, frames: 0, took: Duration::ZERO, turn };
+                        let mut at =
+                            HandOn { node, budget, metrics, ready, lane, frames: 0, took: Duration::ZERO, turn };
                         let end = channel.hand_on(received, (&mut self.scratches[0], place), &mut at);
-                        frames += at.frames;
-                        let read_took = inspected + at.took;
-                        took += read_took;
-                        self.ready.count(channel.lane_client(), lane, read_took, work, clock::mono_ms);
+                        let handling = at.took;
+                        (frames, took) = (frames + at.frames, took + handling);
+                        self.ready.count(channel.lane_client(), lane, receiving + handling, work, clock::mono_ms);
                         if channel.reservation != Reservation::None && channel.reader.kept() == 0 {
                             channel.reservation = Reservation::None;
                             node.shared().release_frame(token);
@@ -277,7 +290,7 @@ impl Channels {
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
         let now_ms = clock::mono_ms();
-        let (mut pass, mut filled, mut took, mut is_long) = (Pass::new(), 0, Duration::ZERO, false);
+        let (mut pass, mut filled, mut total, mut is_long) = (Pass::new(), 0, Duration::ZERO, false);
         while (pass.is_empty() || has_company && !is_long && scratch.len() - filled >= ROOM_BYTES_MIN)
             && let Some((token, lane)) = ready.pop(|token| all.get(&token)?.lane_client(), now_ms)
         {
@@ -291,17 +304,17 @@ impl Channels {
                 continue;
             }
             let (scratch, records) = (&mut scratch[filled..], records.as_deref_mut());
-            let mut at = Intake { scratch, wire, budget, now_ms, records };
-            let received = channel.receive(&mut at).map(|mut received| {
-                (received.lane, took) = (lane, took + received.took);
-                is_long = lane == Lane::Slow || took >= LONG_READ;
+            let (mut at, mut took) = (Intake { scratch, wire, budget, now_ms, records }, Duration::ZERO);
+            let result = channel.receive(&mut at, &mut took).map(|received| {
                 channel.work += received.len as u64 + CALL_WORK;
                 *work += received.len as u64 + CALL_WORK;
                 let start = filled;
                 filled += if received.is_shared { received.len } else { 0 };
                 (received, start..filled)
             });
-            pass.push((token, received));
+            total += took;
+            is_long = lane == Lane::Slow || total >= LONG_READ;
+            pass.push(ChannelRead { token, lane, took, result });
         }
         pass
     }

@@ -183,38 +183,50 @@ impl Session {
     }
 
     /// Works like `Read::read`. It reads the network through `wire`, which needs at least [`WIRE_BYTES`].
+    ///
+    /// A peer can send records without plaintext for ever, such as key updates. A thread that serves others has to limit `network`, or
+    /// use [`Session::read_once`].
     pub fn read(&mut self, network: &mut impl Read, wire: &mut [u8], room: &mut [u8]) -> io::Result<usize> {
+        loop {
+            if let Some(len) = self.read_once(network, wire, room)? {
+                return Ok(len);
+            }
+        }
+    }
+
+    /// Reads the network once at most. It returns `None` if that gave no plaintext, and the network may have more bytes.
+    pub fn read_once(
+        &mut self,
+        network: &mut impl Read,
+        wire: &mut [u8],
+        room: &mut [u8],
+    ) -> io::Result<Option<usize>> {
         let ready = self.plain.rest();
-        if !ready.is_empty() {
+        if !ready.is_empty() || self.is_ended {
             let n = ready.len().min(room.len());
             room[..n].copy_from_slice(&ready[..n]);
             self.plain.consume(n);
-            return Ok(n);
+            return Ok(Some(n));
         }
-        while !self.is_ended {
-            let kept = self.kept.len();
-            // Reading little more than the caller's buffer holds keeps the excess small.
-            let end = wire.len().min(kept + room.len().max(RECORD_BYTES_MAX));
-            if end <= kept {
-                return Err(io::Error::new(ErrorKind::InvalidData, "a TLS message is too long"));
-            }
-            let n = network.read(&mut wire[kept..end])?;
-            if n == 0 {
-                return Ok(0);
-            }
-            self.is_drained = n < end - kept;
-            wire[..kept].copy_from_slice(&self.kept);
-            self.kept.clear();
-            let read =
-                self.take(&mut wire[..kept + n], room).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
-            if read > 0 {
-                return Ok(read);
-            }
-            if self.is_drained && !self.is_ended {
-                return Err(ErrorKind::WouldBlock.into());
-            }
+        let kept = self.kept.len();
+        // Reading little more than the caller's buffer holds keeps the excess small.
+        let end = wire.len().min(kept + room.len().max(RECORD_BYTES_MAX));
+        if end <= kept {
+            return Err(io::Error::new(ErrorKind::InvalidData, "a TLS message is too long"));
         }
-        Ok(0)
+        let n = network.read(&mut wire[kept..end])?;
+        if n == 0 {
+            return Ok(Some(0));
+        }
+        self.is_drained = n < end - kept;
+        wire[..kept].copy_from_slice(&self.kept);
+        self.kept.clear();
+        match self.take(&mut wire[..kept + n], room).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))? {
+            0 if self.is_ended => Ok(Some(0)),
+            0 if self.is_drained => Err(ErrorKind::WouldBlock.into()),
+            0 => Ok(None),
+            len => Ok(Some(len)),
+        }
     }
 
     /// Whether the next read needs new bytes from the network.

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
+use ring::aead;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use tls::issue::{Authority, Validity};
-use tls::{Client, Server, Session, check_trust};
+use tls::{Client, Server, Session, WIRE_BYTES, check_trust};
 
 const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
 
@@ -119,6 +122,52 @@ fn bytes_arrive_however_they_were_cut() {
         }
         assert!(read == sent, "step {step}");
     }
+}
+
+/// Returns a server's session, and a client's function that encrypts records. It takes the plaintext and the length of the padding.
+fn meet_raw_client() -> (Session, impl FnMut(&[u8], usize) -> Vec<u8>) {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(format!("{DATA}/ca.pem")).unwrap()).unwrap();
+    let builder = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let mut config =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
+    config.enable_secret_extraction = true;
+    let mut client = rustls::ClientConnection::new(config.into(), "127.0.0.1".try_into().unwrap()).unwrap();
+    let mut server = Session::server(&Server::load(&|key| server("").get(key).cloned()).unwrap()).unwrap();
+    while server.is_handshaking() {
+        let (mut sent, mut reply) = (Vec::new(), Vec::new());
+        client.write_tls(&mut sent).unwrap();
+        server.advance_handshake(&sent).unwrap();
+        server.flush(&mut reply).unwrap();
+        let mut reply = reply.as_slice();
+        while !reply.is_empty() {
+            client.read_tls(&mut reply).unwrap();
+            client.process_new_packets().unwrap();
+        }
+    }
+    let (mut number, secrets) = client.dangerous_extract_secrets().unwrap().tx;
+    let rustls::ConnectionTrafficSecrets::Aes256Gcm { key, iv } = secrets else { panic!("the cipher is unexpected") };
+    let key = aead::LessSafeKey::new(aead::UnboundKey::new(&aead::AES_256_GCM, key.as_ref()).unwrap());
+    let encrypt = move |plaintext: &[u8], padding: usize| {
+        let mut body = [plaintext, &[23], &vec![0; padding]].concat();
+        let header = [&[23, 3, 3], &(body.len() as u16 + 16).to_be_bytes()[..]].concat();
+        let nonce = aead::Nonce::assume_unique_for_key(rustls::crypto::cipher::Nonce::new(&iv, number).0);
+        key.seal_in_place_append_tag(nonce, aead::Aad::from(&header), &mut body).unwrap();
+        number += 1;
+        [header, body].concat()
+    };
+    (server, encrypt)
+}
+
+#[test]
+fn records_without_plaintext_do_not_prolong_a_read() {
+    let (mut server, mut encrypt) = meet_raw_client();
+    let mut wire = Wire((0..20).flat_map(|_| encrypt(b"", 16_000)).collect(), usize::MAX);
+    wire.0.extend(encrypt(b"data", 0));
+    let (mut buffer, mut room, sent) = (vec![0; WIRE_BYTES], vec![0; 256 << 10], wire.0.len());
+    assert_eq!(server.read_once(&mut wire, &mut buffer, &mut room).unwrap(), None);
+    assert_eq!(sent - wire.0.len(), WIRE_BYTES);
+    assert_eq!(server.read(&mut wire, &mut buffer, &mut room).unwrap(), 4);
 }
 
 #[test]

@@ -99,4 +99,19 @@ fn probes_and_the_console_pass_unfinished_handshakes() {
     assert!(exchange("GET /healthz HTTP/1.1\r\n\r\n".to_owned()).starts_with("HTTP/1.1 200 "));
     let body = "0123456789".repeat(90_000);
     assert!(exchange(format!("POST /api/x HTTP/1.1\r\nContent-Length: {}\r\n\r\n{body}", body.len())) == body);
+
+    // A request in records of one byte is 23 times as long.
+    let answers = |padding: usize| {
+        let mut socket = send(address, &[]);
+        let mut session = Session::connect(&client, "127.0.0.1", &mut socket).unwrap();
+        let request = format!("GET /healthz HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(padding));
+        request.bytes().for_each(|byte| session.write(&[byte]).unwrap());
+        let (mut wire, mut room) = (vec![0; WIRE_BYTES], [0; 1]);
+        let mut read = session.flush(&mut socket).and_then(|()| session.read(&mut socket, &mut wire, &mut room));
+        while read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+            read = session.read(&mut socket, &mut wire, &mut room);
+        }
+        matches!(read, Ok(1))
+    };
+    assert_eq!([answers(1_000), answers(4_000)], [true, false]);
 }

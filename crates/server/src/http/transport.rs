@@ -5,19 +5,28 @@ use std::io::{self, ErrorKind, Read, Take, Write};
 use mio::net::TcpStream;
 use tls::Session;
 
-/// A connection carries one request. This limit keeps an endless TLS stream from occupying the endpoint's thread.
+/// A connection carries one request.
 const RECEIVED_BYTES_MAX: u64 = 1 << 20;
+/// A TLS connection may send this much beyond its plaintext and a quarter of that. Records without plaintext, such as key updates,
+/// would occupy the endpoint's thread.
+const OVERHEAD_BYTES_MAX: u64 = 48 << 10;
 /// A session holds the encrypted form of this many bytes at most.
 const ENCRYPT_BYTES_MAX: usize = 16 << 10;
 
 pub struct Transport {
     socket: Take<TcpStream>,
+    /// The bytes that the socket may deliver in all. Plaintext raises this limit.
+    bytes_max: u64,
     session: Option<Box<Session>>,
 }
 
 impl Transport {
     pub fn new(socket: TcpStream, session: Option<Session>) -> Transport {
-        Transport { socket: socket.take(RECEIVED_BYTES_MAX), session: session.map(Box::new) }
+        Transport {
+            socket: socket.take(OVERHEAD_BYTES_MAX),
+            bytes_max: OVERHEAD_BYTES_MAX,
+            session: session.map(Box::new),
+        }
     }
 
     pub fn socket(&mut self) -> &mut TcpStream {
@@ -37,11 +46,19 @@ impl Transport {
     }
 
     pub fn received_bytes(&self) -> usize {
-        (RECEIVED_BYTES_MAX - self.socket.limit()) as usize
+        (self.bytes_max - self.socket.limit()) as usize
     }
 
     /// Finishes the handshake first. `wire` needs [`tls::WIRE_BYTES`].
     pub fn read(&mut self, wire: &mut [u8], room: &mut [u8]) -> io::Result<usize> {
+        let len = self.read_plaintext(wire, room)?;
+        let earned = ((len + len / 4) as u64).min(RECEIVED_BYTES_MAX - self.bytes_max);
+        self.bytes_max += earned;
+        self.socket.set_limit(self.socket.limit() + earned);
+        Ok(len)
+    }
+
+    fn read_plaintext(&mut self, wire: &mut [u8], room: &mut [u8]) -> io::Result<usize> {
         let Some(session) = &mut self.session else { return self.socket.read(room) };
         while session.is_handshaking() {
             session.flush(self.socket.get_mut())?;

@@ -195,6 +195,10 @@ impl Handshaker {
                     cx.node.identified(id, &subject);
                     cx.needs_turn = true;
                 }
+                // The first read can be long already, so it needs the client's lane.
+                if let Some(channel) = cx.channels.get_mut(token) {
+                    channel.client = cx.node.rights_of(id).client;
+                }
             }
             Purpose::Link { id, .. } => self.outcomes.push_back(Outcome::LinkUp(token, id)),
         }
