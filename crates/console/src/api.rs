@@ -190,7 +190,7 @@ fn route(session: &mut Session, path: &str, request: &Request) -> Result<Option<
         ["groups"] => groups::list(session, request)?,
         ["groups", group] => groups::describe(session, group)?,
         ["mirrors"] => mirrors::list(session, request)?,
-        ["why"] => events::describe(client, request)?,
+        ["why"] => events::describe(session, request)?,
         _ => return Ok(None),
     }))
 }

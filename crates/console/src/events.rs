@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronicle::{EventKind, Sentence, Subject};
 use metadata::INTERNAL_TOPICS;
 use serde_json::{Value, json};
-use tools::client::Client;
 use tools::why::{self, Why};
 
-use crate::api::{ApiError, Result};
+use crate::api::{ApiError, Result, Session};
 use crate::request::Request;
 
 const SENTENCES_MAX: usize = 200;
@@ -19,7 +18,7 @@ const FOLD_GAP_MS: i64 = 15 * 60_000;
 /// A sentence links to at most this many topics.
 const LINKS_MAX: usize = 8;
 
-pub fn describe(client: &mut Client, request: &Request) -> Result<Value> {
+pub fn describe(Session { client, memory, .. }: &mut Session, request: &Request) -> Result<Value> {
     let why = match (request.text("topic"), request.number("node"), request.text("group")) {
         (Some(topic), ..) => why::of_topic(client, topic),
         (_, Some(node), _) => why::ask(client, None, Subject::Broker(node), Vec::new()),
@@ -33,14 +32,15 @@ pub fn describe(client: &mut Client, request: &Request) -> Result<Value> {
         why.sentences.iter().map(|sentence| (sentence.at_ms, sentence.text.as_str())).collect();
     let folds = fold(&texts);
     let limit = request.number("limit").unwrap_or(SENTENCES_MAX).min(SENTENCES_MAX);
-    Ok(json!({
+    let mut json = json!({
         "now": why.now,
         "sentences": recent[recent.len().saturating_sub(limit)..].iter().map(sentence_json).collect::<Vec<_>>(),
-        "folded": folds.iter().take(limit).map(|fold| fold_json(&why, fold)).collect::<Vec<_>>(),
         "folded_count": folds.len(),
         "fencings": fencings(&why),
         "missing": why.missing,
-    }))
+    });
+    json["folded"] = memory.collect_rows(folds.iter().take(limit).map(|fold| fold_json(&why, fold)));
+    Ok(json)
 }
 
 fn sentence_json(sentence: &Sentence) -> Value {

@@ -116,7 +116,8 @@ pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
         ));
     }
     let trends = lag::trends(&survey, topic);
-    let rows: Vec<Value> = rows.iter().take(GROUPS_MAX).map(|(group, lag)| summary(group, lag, &trends)).collect();
+    let rows =
+        session.memory.collect_rows(rows.iter().take(GROUPS_MAX).map(|(group, lag)| summary(group, lag, &trends)));
     Ok(json!({
         "count": groups.len(),
         "groups": rows,
@@ -153,7 +154,7 @@ pub fn readers(session: &mut Session, topic: &str, request: &Request) -> Result<
             "record": record,
         })
     };
-    let rows: Vec<Value> = groups.iter().take(GROUPS_MAX).map(row).collect();
+    let rows = session.memory.collect_rows(groups.iter().take(GROUPS_MAX).map(row));
     Ok(json!({ "count": groups.len(), "groups": rows, "missing": missing, "unknown": unknown }))
 }
 
@@ -201,7 +202,8 @@ pub fn describe(session: &mut Session, name: &str) -> Result<Value> {
             "partitions": member.assignment.len(),
         })
     });
-    (json["members"], json["partitions"]) = (members.collect(), partitions_json(group, &described, &lag));
+    json["members"] = session.memory.collect_rows(members);
+    json["partitions"] = partitions_json(session, group, &described, &lag);
     (json["coordinator"], json["assignor"]) = (described.coordinator.into(), described.assignor.as_str().into());
     (json["trend_period_ms"], json["partition_count"]) = (LAG_PERIOD_MS.into(), lag.partitions.len().into());
     let unknown = [
@@ -212,7 +214,7 @@ pub fn describe(session: &mut Session, name: &str) -> Result<Value> {
     match kind {
         GroupType::Consumer => {}
         GroupType::Share => json["share"] = share_groups::deliveries(session, name, group.positions.keys()),
-        GroupType::Streams(streams) => json["streams"] = streams_groups::describe(&mut session.client, &streams)?,
+        GroupType::Streams(streams) => json["streams"] = streams_groups::describe(session, &streams)?,
     }
     Ok(json)
 }
@@ -241,7 +243,7 @@ fn add_uncommitted(
     Ok(())
 }
 
-fn partitions_json(group: &Group, described: &GroupDescription, lag: &GroupLag) -> Value {
+fn partitions_json(session: &Session, group: &Group, described: &GroupDescription, lag: &GroupLag) -> Value {
     let mut owners: BTreeMap<&TopicPartition, Vec<&str>> = BTreeMap::new();
     for member in &described.members {
         member.assignment.iter().for_each(|key| owners.entry(key).or_default().push(&member.member_id));
@@ -260,5 +262,5 @@ fn partitions_json(group: &Group, described: &GroupDescription, lag: &GroupLag) 
             "owner_count": owners.get(key).map_or(0, Vec::len),
         })
     });
-    partitions.collect()
+    session.memory.collect_rows(partitions)
 }

@@ -123,9 +123,9 @@ pub fn describe(session: &mut Session, request: &Request) -> Result<Value> {
     let tiered = reports.values().flat_map(|report| &report.tiered).filter(|load| name == Some(&load.topic));
     let tiered: BTreeMap<i32, &TieredLoad> = tiered.map(|load| (load.partition, load)).collect();
     Ok(json!({
-        "tiered": tiered.into_values().map(tiered_json).collect::<Vec<_>>(),
+        "tiered": session.memory.collect_rows(tiered.into_values().map(tiered_json)),
         "nodes": reports.iter().map(node).collect::<Vec<_>>(),
-        "topics": topics.iter().map(topic).collect::<Vec<_>>(),
+        "topics": session.memory.collect_rows(topics.iter().map(topic)),
         "missing": missing,
     }))
 }

@@ -139,7 +139,7 @@ impl Drop for Lease {
 /// Charges the cluster's responses to a session's account before they are read.
 pub struct SessionMemory {
     pub account: Arc<Account>,
-    /// The responses of the running query.
+    /// The responses and the rows of the running query.
     responses: Mutex<Lease>,
     /// The last fetch, which replaces the one before it.
     fetch: Mutex<Lease>,
@@ -162,6 +162,13 @@ impl SessionMemory {
     /// Only this many bytes of the last fetch are left in memory.
     pub fn keep_fetched(&self, bytes: usize) {
         lock(&self.fetch).shrink_to(bytes);
+    }
+
+    /// Collects the rows of a result, and charges each one to the running query. A row can repeat long names, so the responses do not
+    /// cover it. A shortage ends the list and fails the query. `json!` copies its values, so assign a long list to its field instead.
+    pub fn collect_rows(&self, rows: impl IntoIterator<Item = Value>) -> Value {
+        let charge = |row: &Value| lock(&self.responses).grow(tree_bytes(row));
+        rows.into_iter().take_while(|row| charge(row).map_err(|shortage| self.fail_query(shortage)).is_ok()).collect()
     }
 
     /// Many queries go on without one broker's response, and would then show a wrong picture. Returns the reason.
@@ -255,6 +262,15 @@ mod tests {
         assert!(memory.admit(ApiKey::Metadata, 2 * MIB).is_ok() && memory.admit(ApiKey::Metadata, MIB).is_err());
         assert!(memory.end_query().is_some_and(|error| error.status.starts_with("413")));
         assert!(memory.admit(ApiKey::Metadata, 3 * MIB).is_ok() && memory.end_query().is_none());
+    }
+
+    #[test]
+    fn rows_are_charged_while_they_are_built() {
+        let (memory, mut built) = (SessionMemory::new(MemoryBudget::new(32 * MIB).account()), 0);
+        memory.collect_rows((0..100).inspect(|_| built += 1).map(|_| "x".repeat(MIB).into()));
+        assert_eq!(built, 25);
+        assert!(memory.end_query().is_some_and(|error| error.status.starts_with("413")));
+        assert!(memory.collect_rows([1.into()]) == serde_json::json!([1]) && memory.end_query().is_none());
     }
 
     #[test]

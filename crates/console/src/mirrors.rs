@@ -89,7 +89,7 @@ pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
     let (mut mirrors, missing) = fetch(session, &nodes)?;
     mirrors.retain(|_, mirror| request.text("topic").is_none_or(|topic| mirror.topics.contains_key(topic)));
     let listed = mirrors.iter().map(|(name, mirror)| mirror_json(name, mirror, request, mirrors.len()));
-    Ok(json!({ "mirrors": Value::from_iter(listed), "missing": missing }))
+    Ok(json!({ "mirrors": session.memory.collect_rows(listed), "missing": missing }))
 }
 
 fn mirror_json(name: &str, mirror: &MirrorReport, request: &Request, mirror_count: usize) -> Value {

@@ -67,15 +67,17 @@ pub fn deliveries<'a>(
     // The visitor may lack DESCRIBE_CONFIGS.
     let configs = session.client.describe_configs(&resource).unwrap_or_default();
     let topic = configs.into_iter().find(|config| config.name == "errors.deadletterqueue.topic.name");
-    json!({
-        "partitions": loaded().map(partition).collect::<Vec<_>>(),
-        "in_flight": ranges.iter().take(RANGES_MAX).map(|(p, range)| range_json(p, range)).collect::<Vec<_>>(),
+    let in_flight = ranges.iter().take(RANGES_MAX).map(|(p, range)| range_json(p, range));
+    let mut json = json!({
+        "in_flight": session.memory.collect_rows(in_flight),
         "is_truncated": ranges.len() > RANGES_MAX || reports.values().any(|report| report.is_truncated),
         "dead_letters": letters.iter().take(DEAD_LETTERS_MAX).map(|(p, l)| dead_letter_json(p, l)).collect::<Vec<_>>(),
         "dead_letter_topic": topic.and_then(|config| config.value).filter(|name| !name.is_empty()),
         "missing": leaders,
         "is_partial": is_partial,
-    })
+    });
+    json["partitions"] = session.memory.collect_rows(loaded().map(partition));
+    json
 }
 
 fn range_json(partition: &QueuePartition, range: &RecordRange) -> Value {

@@ -7,7 +7,7 @@ use tools::client::groups::{GroupDescription, GroupMember};
 use tools::client::streams_groups::{StreamsGroupDescription, StreamsMember, TaskId};
 use tools::client::{Client, ClientError, Topics};
 
-use crate::api::Result;
+use crate::api::{Result, Session};
 
 const TASKS_MAX: usize = 2_000;
 
@@ -66,7 +66,7 @@ fn changelog_lag(member: &StreamsMember, task: &TaskId) -> Option<i64> {
     Some((find(&member.task_end_offsets)? - find(&member.task_offsets)?).max(0))
 }
 
-pub fn describe(client: &mut Client, group: &StreamsGroupDescription) -> Result<Value> {
+pub fn describe(Session { client, memory, .. }: &mut Session, group: &StreamsGroupDescription) -> Result<Value> {
     let needed =
         group.subtopologies.iter().flat_map(|s| [&s.source_topics, &s.repartition_source_topics, &s.changelog_topics]);
     let mut missing: Vec<&str> = needed.flatten().map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
@@ -100,11 +100,9 @@ pub fn describe(client: &mut Client, group: &StreamsGroupDescription) -> Result<
             "target": owners.target.map(|member| &member.member_id),
         })
     });
-    Ok(json!({
-        "subtopologies": subtopologies.collect::<Vec<_>>(),
-        "missing_topics": missing,
-        "members": members.collect::<Vec<_>>(),
-        "tasks": rows.collect::<Vec<_>>(),
-        "task_count": tasks.len(),
-    }))
+    let mut json = json!({ "missing_topics": missing, "task_count": tasks.len() });
+    json["subtopologies"] = memory.collect_rows(subtopologies);
+    json["members"] = memory.collect_rows(members);
+    json["tasks"] = memory.collect_rows(rows);
+    Ok(json)
 }

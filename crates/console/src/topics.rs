@@ -104,7 +104,7 @@ pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
             "is_partial": is_partial,
         })
     });
-    let topics: Vec<Value> = topics.collect();
+    let topics = session.memory.collect_rows(topics);
     Ok(json!({ "count": count, "topics": topics, "has_hidden_topics": survey.has_hidden_topics() }))
 }
 
@@ -157,7 +157,7 @@ pub fn replicas(session: &mut Session, topic: &str, request: &Request) -> Result
             "end": offsets.map(|offsets| offsets.end),
         })
     });
-    let partitions: Vec<Value> = partitions.collect();
+    let partitions = session.memory.collect_rows(partitions);
     Ok(json!({
         "name": topic,
         "count": count,

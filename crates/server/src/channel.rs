@@ -29,6 +29,8 @@ use crate::output::{Output, Progress, Staging};
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Other connections get their turn once the frames of one read have taken this long.
 const READ_TIME: Duration = Duration::from_millis(2);
+/// A TLS read before the login takes this much, so that it is short whatever its records are.
+const LOGIN_READ_BYTES: usize = 1 << 10;
 /// See [`TurnClock`].
 const TURN_MS_MAX: i64 = 10;
 /// A connection that outlasts its peer's close by this many checks, which are half a second apart, is abandoned.
@@ -252,7 +254,11 @@ impl Channel {
             let wanted = room.len();
             let read = match &mut self.encryption {
                 // Key updates and tiny records cost a hundred times as much as their bytes suggest.
-                Encryption::Session(session) => timed(took, || session.read_once(&mut self.stream, at.wire, room)),
+                Encryption::Session(session) => {
+                    let bytes_max =
+                        if self.is_authenticated || self.is_from_node { usize::MAX } else { LOGIN_READ_BYTES };
+                    timed(took, || session.read_once(&mut self.stream, at.wire, room, bytes_max))
+                }
                 _ => self.stream.read(room).map(Some),
             };
             let len = match read {

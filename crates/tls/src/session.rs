@@ -188,18 +188,19 @@ impl Session {
     /// use [`Session::read_once`].
     pub fn read(&mut self, network: &mut impl Read, wire: &mut [u8], room: &mut [u8]) -> io::Result<usize> {
         loop {
-            if let Some(len) = self.read_once(network, wire, room)? {
+            if let Some(len) = self.read_once(network, wire, room, usize::MAX)? {
                 return Ok(len);
             }
         }
     }
 
-    /// Reads the network once at most. It returns `None` if that gave no plaintext, and the network may have more bytes.
+    /// Reads the network once at most, and up to `bytes_max`. It returns `None` if that gave no plaintext, and the network may have more bytes.
     pub fn read_once(
         &mut self,
         network: &mut impl Read,
         wire: &mut [u8],
         room: &mut [u8],
+        bytes_max: usize,
     ) -> io::Result<Option<usize>> {
         let ready = self.plain.rest();
         if !ready.is_empty() || self.is_ended {
@@ -210,7 +211,7 @@ impl Session {
         }
         let kept = self.kept.len();
         // Reading little more than the caller's buffer holds keeps the excess small.
-        let end = wire.len().min(kept + room.len().max(RECORD_BYTES_MAX));
+        let end = wire.len().min(kept + room.len().max(RECORD_BYTES_MAX).min(bytes_max));
         if end <= kept {
             return Err(io::Error::new(ErrorKind::InvalidData, "a TLS message is too long"));
         }

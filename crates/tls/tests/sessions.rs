@@ -125,6 +125,7 @@ fn bytes_arrive_however_they_were_cut() {
 }
 
 /// Returns a server's session, and a client's function that encrypts records. It takes the plaintext and the length of the padding.
+#[expect(deprecated, reason = "the node uses this provider too")]
 fn meet_raw_client() -> (Session, impl FnMut(&[u8], usize) -> Vec<u8>) {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(format!("{DATA}/ca.pem")).unwrap()).unwrap();
@@ -165,8 +166,10 @@ fn records_without_plaintext_do_not_prolong_a_read() {
     let mut wire = Wire((0..20).flat_map(|_| encrypt(b"", 16_000)).collect(), usize::MAX);
     wire.0.extend(encrypt(b"data", 0));
     let (mut buffer, mut room, sent) = (vec![0; WIRE_BYTES], vec![0; 256 << 10], wire.0.len());
-    assert_eq!(server.read_once(&mut wire, &mut buffer, &mut room).unwrap(), None);
-    assert_eq!(sent - wire.0.len(), WIRE_BYTES);
+    for (bytes_max, total) in [(1_000, 1_000), (usize::MAX, WIRE_BYTES)] {
+        assert_eq!(server.read_once(&mut wire, &mut buffer, &mut room, bytes_max).unwrap(), None);
+        assert_eq!(sent - wire.0.len(), total);
+    }
     assert_eq!(server.read(&mut wire, &mut buffer, &mut room).unwrap(), 4);
 }
 

@@ -289,6 +289,10 @@ impl Client {
         let response = answer.get()?;
         let found = response.groups.first().ok_or_else(|| incomplete("ConsumerGroupDescribe"))?;
         outcome(found.error_code, found.error_message.as_deref())?;
+        let assignments = found.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
+        for topic in assignments.flat_map(|assignment| &assignment.topic_partitions) {
+            self.admit_copies(&topic.topic_name, topic.partitions.len())?;
+        }
         let partitions = |assignment: &consumer_group_describe_response::Assignment<'_>| {
             let topics = assignment.topic_partitions.iter();
             topics.flat_map(|t| t.partitions.iter().map(|p| (t.topic_name.to_string(), *p))).collect::<Vec<_>>()

@@ -51,6 +51,9 @@ impl Client {
         let response = answer.get()?;
         let found = response.groups.first().ok_or_else(|| incomplete("ShareGroupDescribe"))?;
         outcome(found.error_code, found.error_message.as_deref())?;
+        for topic in found.members.iter().flat_map(|member| &member.assignment.topic_partitions) {
+            self.admit_copies(&topic.topic_name, topic.partitions.len())?;
+        }
         let members = found.members.iter().map(|member| {
             let topics = member.assignment.topic_partitions.iter();
             GroupMember {

@@ -179,6 +179,13 @@ impl Client {
         let response = answer.get()?;
         let found = response.groups.first().ok_or_else(|| incomplete("StreamsGroupDescribe"))?;
         outcome(found.error_code, found.error_message.as_deref())?;
+        for assignment in found.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]) {
+            for tasks in
+                [&assignment.active_tasks, &assignment.standby_tasks, &assignment.warmup_tasks].into_iter().flatten()
+            {
+                self.admit_copies(&tasks.subtopology_id, tasks.partitions.len())?;
+            }
+        }
         Ok(read(found, coordinator))
     }
 
