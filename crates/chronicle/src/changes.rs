@@ -106,17 +106,26 @@ pub(crate) fn sentence(what: &EventKind) -> Option<String> {
             format!("{} {group} was deleted{}.{}", kind_of_group(*is_share), requester(by), doubt(*is_confirmed))
         }
         EventKind::RecordsDeleted { topic, partitions, before, after, by } => {
+            let (within, prefix) = partition_labels(topic, partitions.len());
             let ranges = rows(partitions, before, after).map(|(partition, from, to)| {
-                format!("{} of {topic}-{partition}", crate::durability::extent(from, to.saturating_sub(1), 0))
+                format!("{} of {prefix}{partition}", crate::durability::extent(from, to.saturating_sub(1), 0))
             });
             format!(
-                "records were deleted{}: {}. Only their source or a backup can restore them.",
+                "records were deleted{}: {within}{}. Only their source or a backup can restore them.",
                 requester(by),
                 list(&ranges.collect::<Vec<_>>())
             )
         }
         _ => return None,
     })
+}
+
+/// Returns the text before a list of partitions, and that before each number. A long list names its topic once.
+fn partition_labels(topic: &str, count: usize) -> (String, String) {
+    match count {
+        0..=8 => (String::new(), format!("{topic}-")),
+        _ => (format!("in topic {topic}, "), "partition ".to_owned()),
+    }
 }
 
 fn kind_of_group(is_share: bool) -> &'static str {
@@ -143,14 +152,19 @@ fn describe_offsets(what: &EventKind) -> Option<String> {
         UNKNOWN_OFFSET => "an unknown offset".to_owned(),
         _ => offset.to_string(),
     };
+    let (within, prefix) = partition_labels(topic, partitions.len());
     let describe = |(partition, old, new): OffsetMove| match is_deletion {
-        true => format!("{topic}-{partition} was at {}", shown(old)),
-        false => format!("{topic}-{partition} from {} to {}", shown(old), shown(new)),
+        true => format!("{prefix}{partition} was at {}", shown(old)),
+        false => format!("{prefix}{partition} from {} to {}", shown(old), shown(new)),
     };
     let moves: Vec<String> = rows(partitions, before, after).map(describe).collect();
     let verb = if is_deletion { "deleted" } else { "reset" };
-    let mut text =
-        format!("the offsets of {} {group} were {verb}{}: {}.", kind_of_group(*is_share), requester(by), list(&moves));
+    let mut text = format!(
+        "the offsets of {} {group} were {verb}{}: {within}{}.",
+        kind_of_group(*is_share),
+        requester(by),
+        list(&moves)
+    );
     if *omitted > 0 {
         text += &format!(" The request concerned {omitted} more partitions, whose offsets are not recorded.");
     }
@@ -170,4 +184,22 @@ fn describe_offsets(what: &EventKind) -> Option<String> {
         );
     }
     Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_of_partitions_names_its_topic_once() {
+        let deletion = |count: usize| {
+            let (topic, partitions) = ("orders".to_owned(), (0..).take(count).collect());
+            let (before, after, by) = (vec![0; count], vec![6; count], String::new());
+            sentence(&EventKind::RecordsDeleted { topic, partitions, before, after, by }).expect("it has a sentence")
+        };
+        assert!(deletion(2).contains(": offsets 0 to 5 of orders-0 and offsets 0 to 5 of orders-1."));
+        let long = deletion(200);
+        assert!(long.contains(": in topic orders, offsets 0 to 5 of partition 0, offsets 0 to 5 of partition 1, "));
+        assert_eq!((long.matches("orders").count(), long.matches("partition").count()), (1, 200));
+    }
 }

@@ -34,11 +34,11 @@ pub fn describe(Session { client, memory, .. }: &mut Session, request: &Request)
     let limit = request.number("limit").unwrap_or(SENTENCES_MAX).min(SENTENCES_MAX);
     let mut json = json!({
         "now": why.now,
-        "sentences": recent[recent.len().saturating_sub(limit)..].iter().map(sentence_json).collect::<Vec<_>>(),
         "folded_count": folds.len(),
         "fencings": fencings(&why),
         "missing": why.missing,
     });
+    json["sentences"] = memory.collect_rows(recent[recent.len().saturating_sub(limit)..].iter().map(sentence_json));
     json["folded"] = memory.collect_rows(folds.iter().take(limit).map(|fold| fold_json(&why, fold)));
     Ok(json)
 }
