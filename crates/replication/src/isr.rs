@@ -144,8 +144,10 @@ impl Partition {
         // DIFFERS: While the ISR is below `min.insync.replicas` the high watermark
         // does not advance, so a follower that has only reached it may be far behind. Kafka admits
         // such a follower, which then delays the next write and drops out again (KAFKA-19996). Here it must also
-        // keep up with the log end.
-        let near = !self.is_under_min_isr() || follower.log_end >= end || follower.keeps_up();
+        // keep up with the log end. So must the new replica of a reassignment, because a stalled follower also holds the high
+        // watermark, and the reassignment may remove the leader with its later `acks=1` records.
+        let may_lag = !self.is_under_min_isr() && !self.state.adding.contains(&id);
+        let near = may_lag || follower.log_end >= end || follower.keeps_up();
         eligible && reached && near
     }
 

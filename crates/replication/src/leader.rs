@@ -9,7 +9,7 @@ use crate::partition::{Partition, PartitionState, Role};
 use crate::read::ReadRequest;
 use crate::source::SourceFetch;
 
-/// Below the minimum ISR, a follower whose fetches are further apart joins only at the log end.
+/// Below the minimum ISR or in a reassignment, a follower whose fetches are further apart joins only at the log end.
 const RECENT_FETCH_MS: i64 = 5_000;
 
 /// The leader's record of one follower. A fetch acknowledges everything below its fetch offset

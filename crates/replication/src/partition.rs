@@ -58,6 +58,8 @@ pub struct Settings {
 pub struct PartitionState {
     pub replicas: Vec<NodeId>,
     pub isr: Vec<NodeId>,
+    /// The replicas that a running reassignment adds.
+    pub adding: Vec<NodeId>,
     pub leader: Option<NodeId>,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
@@ -106,6 +108,8 @@ pub struct Partition {
     pub(crate) copied_end: Option<Offset>,
     /// The log has records whose copy in remote storage is missing, damaged or out of reach. The other replicas may have deleted theirs.
     pub may_have_last_copy: bool,
+    /// The end of the last batch that this process has taken from a producer without `acks=all`.
+    early_ack_end: Offset,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
@@ -127,6 +131,7 @@ impl Partition {
         let state = PartitionState {
             replicas: Vec::new(),
             isr: Vec::new(),
+            adding: Vec::new(),
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
@@ -145,6 +150,7 @@ impl Partition {
             append_time_ms: -1,
             copied_end: None,
             may_have_last_copy: false,
+            early_ack_end: Offset::NONE,
             blank_epoch: LeaderEpoch(0),
             state,
             role: Role::Idle,
@@ -299,6 +305,15 @@ impl Partition {
         Ok(!same_epoch || was_leader != self.is_leader())
     }
 
+    /// Ends the role of a replica that a reassignment has removed. Returns the offset from which its log may have the only
+    /// copy of acknowledged records.
+    pub fn retire(&mut self, remaining: &[NodeId]) -> Option<Offset> {
+        let copied_ends = remaining.iter().filter_map(|id| self.follower_offsets(*id)).map(|offsets| offsets.end);
+        let copied_end = copied_ends.fold(self.high_watermark, Offset::max);
+        self.role = Role::Idle;
+        (std::mem::replace(&mut self.early_ack_end, Offset::NONE) > copied_end).then_some(copied_end)
+    }
+
     fn become_leader(&mut self, now: Now) -> Result<(), StorageError> {
         let epoch = self.state.leader_epoch;
         let start = self.log.end_offset();
@@ -364,6 +379,9 @@ impl Partition {
         })?;
         if info.log_append_time >= 0 && !info.is_duplicate {
             self.append_time_ms = info.log_append_time;
+        }
+        if !acks_all && matches!(origin, AppendOrigin::Client(_)) {
+            self.early_ack_end = self.log.end_offset();
         }
         self.maybe_advance();
         Ok(info)
@@ -531,6 +549,7 @@ impl Partition {
             tracing::warn!(topic = %self.topic, partition = self.key.partition, to = end.0, high_watermark = self.high_watermark.0, "the log was truncated below the high watermark");
         }
         (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), Offset::NONE);
+        self.early_ack_end = self.early_ack_end.min(end);
         if let Role::Leader(leader) = &mut self.role {
             leader.on_truncated(end);
         }

@@ -39,6 +39,7 @@ fn state(leader: i32, leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> P
     PartitionState {
         replicas: NodeId::from_wire(&[1, 2, 3]),
         isr: NodeId::from_wire(isr),
+        adding: Vec::new(),
         leader: Some(NodeId(leader)),
         leader_epoch: LeaderEpoch(leader_epoch),
         partition_epoch,

@@ -23,6 +23,8 @@ const INLINE_BYTES_MAX: u64 = 8 << 20;
 pub enum Truncation {
     /// See [`Log::truncate_to`].
     To(Offset, Reason),
+    /// The log is about to be deleted, and the quarantine keeps its records from this offset on.
+    Retire(Offset),
     /// The leader's log starts behind this log's end.
     StartOver(LeaderStart),
     /// The leader has the records behind this log's end only in remote storage.
@@ -49,6 +51,7 @@ impl TruncationWork {
                 Ok(None) => log.truncate_to(offset, reason, now).map(|()| None),
                 other => other,
             },
+            Truncation::Retire(offset) => log.retire_tail(offset, now).map(|()| None),
             Truncation::StartOver(start) => log
                 .write_directly(|log| log.follow_start(start, now))
                 .and_then(|()| log.truncate_fully_and_start_at(start.offset, now))
@@ -114,6 +117,13 @@ impl Log {
             return self.epochs.truncate_from_end(offset).map_err(|e| self.failed(e));
         }
         self.write_directly(|log| log.cut_tail(offset, reason, now))
+    }
+
+    /// No later flush of this log syncs the copies, so they are synced now.
+    fn retire_tail(&mut self, offset: Offset, now: Now) -> Result<(), StorageError> {
+        self.prepare_truncation(offset, Reason::Diverged, now)?;
+        self.prepared_cut.as_ref().map_or(Ok(()), |cut| cut.prepare(true)).map_err(|e| self.failed(e))?;
+        self.truncate_to(offset, Reason::Diverged, now)
     }
 
     fn cut_tail(&mut self, offset: Offset, reason: Reason, now: Now) -> Result<(), StorageError> {

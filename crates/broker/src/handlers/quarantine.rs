@@ -30,6 +30,9 @@ fn serve(call: &Call<'_>, request: &[u8], replicas: &mut Replicas) -> Result<Rep
     }
     match Request::decode(request) {
         None => Err((ErrorCode::InvalidRequest, "the request is malformed or too new".to_owned())),
+        Some(Request::List { .. }) if replicas.is_filling_quarantine() => {
+            Err((ErrorCode::BrokerNotAvailable, "it is writing the entries of a reassigned replica".to_owned()))
+        }
         Some(Request::List { topic, from_id }) => {
             let entries = list(call, topic.as_deref(), from_id, replicas)?;
             let lacks_directory = replicas.quarantine_lacks_directory(call.world.config);

@@ -557,7 +557,7 @@ impl PartitionCopy {
                 log.end_offset() <= to && log.epochs().latest().is_none_or(|last| last.start_offset < to)
             }
             Truncation::StartOver(start) => log.end_offset() >= start.offset,
-            Truncation::SkipToRemoteEnd(_) => unreachable!("a copy is not tiered"),
+            Truncation::SkipToRemoteEnd(_) | Truncation::Retire(_) => unreachable!("a copy asks for neither"),
         };
         if is_done {
             self.is_suspect = false;

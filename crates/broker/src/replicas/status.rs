@@ -143,6 +143,10 @@ impl Replicas {
         self.new.logs_being_created()
     }
 
+    pub fn is_filling_quarantine(&self) -> bool {
+        self.table.is_retiring()
+    }
+
     pub fn quarantine_lacks_directory(&self, config: &metadata::config::NodeConfig) -> bool {
         self.repair.ledger().lacks_directory(config, &self.dirs)
     }

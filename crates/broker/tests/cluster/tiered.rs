@@ -145,7 +145,7 @@ impl Cluster {
         self.restart_changed(&[id], |_, disk| disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists"));
     }
 
-    pub(super) fn reassign_tiered(&mut self, id: i32, replicas: Vec<i32>) {
+    pub(super) fn reassign(&mut self, id: i32, replicas: Vec<i32>) {
         let partitions = vec![ReassignablePartition { replicas: Some(replicas), ..Default::default() }];
         let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
         let reorder = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
@@ -158,7 +158,7 @@ impl Cluster {
         let mut replicas = self.partition(topic, 0).replicas;
         self.run_until("all are in sync", |cluster| cluster.partition(topic, 0).isr.len() == replicas.len());
         replicas.sort_by_key(|replica| *replica != id);
-        self.reassign_tiered(id, replicas);
+        self.reassign(id, replicas);
         self.ask(id, ApiKey::ElectLeaders, 2, &ElectLeadersRequest { topic_partitions: None, ..Default::default() });
         self.run(1_000);
         assert_eq!(self.leader(topic), id);
@@ -298,7 +298,7 @@ fn a_deleted_topic_leaves_no_object_although_all_brokers_restart_while_the_store
             let image = cluster.members[&1].node.as_ref().expect("alive").image();
             let metadata = image.topic(tiering::METADATA_TOPIC).expect("it exists").id;
             let index = tiering::metadata_partition(PartitionKey::new(topic, 0), 3);
-            cluster.reassign_tiered(1, vec![cluster.partition(metadata, index).leader]);
+            cluster.reassign(1, vec![cluster.partition(metadata, index).leader]);
             cluster.run(5_000);
         }
         cluster.store.set_fault(if is_down { FaultMode::Unavailable } else { FaultMode::None });
@@ -510,7 +510,7 @@ fn reassign_last_copy(fault: fn(&mut Cluster)) {
     fault(&mut cluster);
     cluster.start(follower);
     cluster.run(10_000);
-    cluster.reassign_tiered(leader, vec![leader]);
+    cluster.reassign(leader, vec![leader]);
     cluster.run(5_000);
     let is_kept = |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000012.log");
     assert!(cluster.members[&follower].disk.paths().iter().any(is_kept));
@@ -702,7 +702,7 @@ fn a_new_replica_skips_copied_records_only_if_their_objects_exist() {
             cluster.store.remove(&cluster.remote_log(16));
         }
         let new = cluster.leader(topic) % 3 + 1;
-        cluster.reassign_tiered(1, vec![new]);
+        cluster.reassign(1, vec![new]);
         cluster.run_until("the move ends", |cluster| cluster.partition(topic, 0).replicas == [new]);
         cluster.run(3_000);
         assert_eq!(cluster.consume(topic, 0), numbers(0..26));
@@ -720,7 +720,7 @@ fn a_new_replica_waits_rather_than_skip_local_records_whose_copy_is_lost() {
     let is_lost = |key: &String| [8, 12].iter().any(|base| key.contains(&format!("/{base:020}-")));
     cluster.store.keys().into_iter().filter(is_lost).for_each(|key| drop(cluster.store.remove(&key)));
     let (old, new) = (cluster.leader(topic), cluster.leader(topic) % 3 + 1);
-    cluster.reassign_tiered(1, vec![new]);
+    cluster.reassign(1, vec![new]);
     cluster.run(10_000);
     assert_eq!((cluster.leader(topic), cluster.local_segments(old)[0]), (old, 12));
     cluster.set("local.retention.bytes", "1");

@@ -184,7 +184,7 @@ fn a_remote_head_that_ends_within_a_segment_of_another_history_serves_readers_an
     let [old, cut, stale] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
     let mut producer = cluster.init("p", 600_000);
     cluster.set("local.retention.bytes", "100000");
-    cluster.reassign_tiered(old, vec![stale, old, cut]);
+    cluster.reassign(old, vec![stale, old, cut]);
     cluster.kill(cut);
     cluster.run(12_000);
     cluster.write_numbers(topic, 14..16);
@@ -256,7 +256,7 @@ fn lost_epochs_come_from_the_copies_of_the_own_history() {
             |cluster, topic| cluster.write_numbers(topic, end..42),
         );
         cluster.set("local.retention.bytes", if lost_segment.is_some() { "100000" } else { "1" });
-        cluster.reassign_tiered(new, vec![new]);
+        cluster.reassign(new, vec![new]);
         cluster.start(old);
         cluster.run_until_ready();
         (0..12).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"));
@@ -341,7 +341,7 @@ fn a_leader_without_a_log_continues_behind_the_replacement_of_a_lost_copy() {
 fn an_emptied_topic_whose_log_is_lost_continues_no_abandoned_history() {
     let (mut cluster, topic, [old, new]) =
         after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
-    cluster.reassign_tiered(new, vec![new]);
+    cluster.reassign(new, vec![new]);
     cluster.start(old);
     cluster.run_until_ready();
     cluster.write_numbers(topic, 14..26);
@@ -363,7 +363,7 @@ fn a_leader_without_a_log_continues_its_history_although_a_later_one_is_deleted(
     cluster.kill(stale);
     cluster.start(old);
     cluster.run(30_000);
-    cluster.reassign_tiered(old, vec![old]);
+    cluster.reassign(old, vec![old]);
     cluster.start(stale);
     cluster.run_until_ready();
     assert_eq!(cluster.delete_records(old, "t", 24), (ErrorCode::None, 24));

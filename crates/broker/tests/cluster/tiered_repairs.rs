@@ -149,7 +149,7 @@ fn damage_below_the_log_start_neither_stops_the_copies_nor_reopens_a_transaction
         assert_eq!(cluster.delete_records(leader, "t", 17), (ErrorCode::None, 17));
         cluster.write_numbers(topic, 18..22);
         cluster.await_local_start(topic, 20);
-        cluster.reassign_tiered(leader, vec![leader % 3 + 1]);
+        cluster.reassign(leader, vec![leader % 3 + 1]);
         cluster.run(5_000);
         assert_ne!(cluster.leader(topic), leader);
         assert_eq!(cluster.consume(topic, 1), numbers(17..22));
@@ -268,7 +268,7 @@ fn the_metadata_correct_a_wrong_digit_in_the_epochs_of_the_remote_head() {
             let at = object.windows(text.len()).position(|bytes| bytes == intact.as_bytes()).expect("the epochs");
             object[at..at + text.len()].copy_from_slice(text.as_bytes());
             cluster.store.insert(&key, object);
-            cluster.reassign_tiered(leader, vec![leader % 3 + 1]);
+            cluster.reassign(leader, vec![leader % 3 + 1]);
         } else {
             cluster.restart_changed(&[leader], |_, disk| disk.put(path, text.as_bytes()));
         }
@@ -359,7 +359,7 @@ fn a_purge_that_arrives_after_the_topic_is_tiered_again_deletes_no_offloaded_rec
         cluster.set(key, value);
         cluster.run(2_000);
     }
-    cluster.reassign_tiered(old, vec![new]);
+    cluster.reassign(old, vec![new]);
     cluster.set("local.retention.bytes", "1");
     cluster.await_local_start(topic, 28);
     limit_writes(&mut cluster, "1000000");

@@ -72,8 +72,10 @@ pub(in crate::replicas) fn finish(
     let (from, to) = (before.end, replica.partition.log().end_offset());
     let has_moved = to != from || replica.partition.log().latest_epoch() != before.epoch;
     replica.partition.on_truncated(reason == Some(Reason::LostByLeader) && to < from);
+    replica.partition.may_have_last_copy |= matches!(before.truncation, Truncation::Retire(offset) if to > offset);
     let is_repeated = replica.note_truncation(from, to);
-    if to != from && reason != Some(Reason::Damaged) && !matches!(before.truncation, Truncation::SkipToRemoteEnd(_)) {
+    let follows_leader = matches!(before.truncation, Truncation::To(..) | Truncation::StartOver(_));
+    if to != from && reason != Some(Reason::Damaged) && follows_leader {
         let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(NodeId::NONE));
         outcomes.push(Outcome::Event(EventKind::Truncated {
             topic,

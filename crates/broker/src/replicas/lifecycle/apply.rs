@@ -6,7 +6,7 @@ use metadata::config::{NodeConfig, TopicConfig};
 use metadata::mirror::{Mirrors, TopicState};
 use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::{UnknownTags, Uuid};
-use protocol::{Offset, PartitionKey};
+use protocol::{NodeId, Offset, PartitionKey};
 use replication::{Access, Partition, PartitionState, Settings};
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
@@ -58,7 +58,7 @@ impl Replicas {
                 continue;
             }
             if !state.replicas.contains(&world.config.node_id) {
-                self.remove_replica(key, Deletion::Reassigned, world);
+                self.retire_replica(key, &state.replicas, world);
             } else if let Err(error) = self.apply_partition(key, &topic.name, state, world) {
                 // A replica without a log is offline, whatever the error. One with a log fails with its directory.
                 if !self.table.contains(key) {
@@ -258,6 +258,18 @@ impl Replicas {
         }
     }
 
+    // DIFFERS: A Kafka broker deletes a reassigned log with the `acks=1` records that no other replica has fetched. Here they go to
+    // the quarantine first.
+    fn retire_replica(&mut self, key: PartitionKey, remaining: &[NodeId], world: &World<'_>) {
+        if let Some(offset) = self.table.partition_mut(key).and_then(|partition| partition.retire(remaining)) {
+            self.truncate(key, Truncation::Retire(offset), world);
+            // A log that is being patched was not truncated.
+            let Some(partition) = self.table.partition_mut(key) else { return };
+            partition.may_have_last_copy |= partition.log().end_offset() > offset;
+        }
+        self.remove_replica(key, Deletion::Reassigned, world);
+    }
+
     fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
         let Some(replica) = self.detach_replica(key) else {
             // A replica that a worker has is removed when it returns.
@@ -269,7 +281,7 @@ impl Replicas {
             self.delete_log(future.log, reason, delay_ms, world);
         }
         if reason == Deletion::Reassigned && replica.partition.may_have_last_copy {
-            let (log, why) = (replica.partition.into_log(), "remote storage may lack an intact copy of its records");
+            let (log, why) = (replica.partition.into_log(), "it may have the only intact copy of some records");
             return removal::set_log_aside(log, StrayKind::Outdated, why, &mut self.new, &mut lifecycle_context!(self));
         }
         self.delete_log(replica.partition.into_log(), reason, delay_ms, world);
@@ -528,6 +540,7 @@ fn committed_state(state: &image::Partition) -> PartitionState {
     PartitionState {
         replicas: state.replicas.clone(),
         isr: state.isr.clone(),
+        adding: state.adding.clone(),
         leader: state.has_leader().then_some(state.leader),
         leader_epoch: state.leader_epoch,
         partition_epoch: state.partition_epoch,

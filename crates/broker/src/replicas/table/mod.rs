@@ -151,6 +151,11 @@ impl ReplicaTable {
         self.lent.iter().map(|(key, (replica, _))| (key, replica.read()))
     }
 
+    /// Whether a worker is moving the end of a reassigned log to the quarantine.
+    pub fn is_retiring(&self) -> bool {
+        self.lent.values().any(|(_, pending)| matches!(pending.truncation, Truncation::Retire(_)))
+    }
+
     pub fn pending_truncation(&mut self, key: PartitionKey) -> Option<&mut PendingTruncation> {
         self.lent.get_mut(&key).map(|(_, pending)| pending)
     }
