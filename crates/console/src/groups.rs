@@ -256,6 +256,7 @@ fn partitions_json(session: &Session, group: &Group, described: &GroupDescriptio
             "start": lag.log.as_ref().map(|log| log.start),
             "end": lag.log.as_ref().map(|log| log.end),
             "lag": lag.records.ok(),
+            "waiting": lag.waiting,
             "lag_ms": lag.ms,
             "unknown": lag.records.err(),
             "owner": owners.get(key).and_then(|owners| owners.first()),

@@ -64,6 +64,8 @@ impl Position {
 pub struct PartitionLag {
     pub log: Option<Range<i64>>,
     pub records: std::result::Result<i64, &'static str>,
+    /// These records lie beyond `log` until the followers have them. `records` includes them.
+    pub waiting: i64,
     /// This is unknown if the visitor may not read the topic, or if the query has read its share of records.
     pub ms: Option<i64>,
 }
@@ -95,13 +97,16 @@ impl GroupLag {
 pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>> {
     let topics: BTreeSet<&str> = groups.iter().flat_map(|group| &group.topics).map(String::as_str).collect();
     session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics.iter().copied())), false)?;
-    let logs = offsets::bounds(session, topics.iter().copied(), offsets::TIMEOUT);
+    let mut logs = offsets::bounds(session, topics.iter().copied(), offsets::TIMEOUT);
+    let waiting = offsets::waiting(session, logs.keys().map(|(topic, partition)| (topic.as_str(), *partition)));
+    logs.retain(|key, _| waiting.contains_key(key));
     // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
+    let may_have_records = |key: &TopicPartition| logs.get(key).is_none_or(|log| !log.is_empty() || waiting[key] > 0);
     let mut occupied: BTreeMap<&str, Vec<TopicPartition>> = BTreeMap::new();
     for name in topics {
         if let Some(topic) = session.client.metadata.topics.get(name).filter(|topic| !topic.partitions.is_empty()) {
             let keys = topic.partitions.keys().map(|partition| (name.to_owned(), *partition));
-            occupied.insert(name, keys.filter(|key| logs.get(key).is_none_or(|log| !log.is_empty())).collect());
+            occupied.insert(name, keys.filter(may_have_records).collect());
         }
     }
     let (mut lags, mut reads) = (Vec::new(), Vec::new());
@@ -120,8 +125,14 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
                 // The age of deleted records is unknown.
                 behind.extend((!unread.is_empty()).then_some((-records, key, unread)));
             }
+            let waiting = waiting.get(key).copied().unwrap_or(0);
+            let records = match position {
+                Position::Uncommitted if waiting > 0 => Err("no-commit"),
+                _ => records.map(|records| records.saturating_add(waiting)),
+            };
             lag.is_partial |= records.is_err();
-            lag.partitions.insert(key.clone(), PartitionLag { log, records, ms: (records == Ok(0)).then_some(0) });
+            let ms = (records == Ok(0)).then_some(0);
+            lag.partitions.insert(key.clone(), PartitionLag { log, records, waiting, ms });
         }
         // Each group's worst partition is read before any group's second worst.
         behind.sort_by_key(|(records, ..)| *records);

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
 use protocol::enums::replica_id;
-use protocol::messages::ListOffsetsRequest;
-use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use tools::client::Client;
 use tools::client::consumer::TopicPartition;
-use tools::client::{Client, Target};
 
 use crate::api::Session;
 
@@ -49,18 +47,15 @@ pub fn bounds<'a>(
     topics: impl IntoIterator<Item = &'a str>,
     timeout: Duration,
 ) -> BTreeMap<TopicPartition, Range<i64>> {
-    let metadata = &session.client.metadata;
-    let mut by_leader: BTreeMap<i32, BTreeMap<&str, Vec<i32>>> = BTreeMap::new();
-    for topic in topics {
-        for partition in metadata.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.keys()) {
-            if let Some(leader) = metadata.leader(topic, *partition) {
-                by_leader.entry(leader).or_default().entry(topic).or_default().push(*partition);
-            }
-        }
-    }
+    let client = &session.client;
+    let keys = topics.into_iter().flat_map(|topic| {
+        let partitions = client.metadata.topics.get(topic).into_iter().flat_map(|known| known.partitions.keys());
+        partitions.map(move |partition| (topic, *partition))
+    });
+    let by_leader = client.by_leader(keys);
     let leaders: Vec<i32> = by_leader.keys().copied().collect();
     let found = session.ask_each(&leaders, timeout, |client, node| {
-        let mut ask = |time| ask_broker(client, node, replica_id::CONSUMER, &by_leader[&node], time);
+        let mut ask = |time| client.offsets_of_broker(node, replica_id::CONSUMER, &by_leader[&node], time);
         let (starts, ends) = (ask(EARLIEST)?, ask(LATEST)?);
         let range = |(key, start): (TopicPartition, i64)| ends.get(&key).map(|end| (key, start.min(*end)..*end));
         Some(starts.into_iter().filter_map(range).collect::<Vec<_>>())
@@ -68,28 +63,15 @@ pub fn bounds<'a>(
     found.into_values().flatten().collect()
 }
 
-/// Sends one ListOffsets request. A partition with an error has no entry.
-pub fn ask_broker(
-    client: &mut Client,
-    node: i32,
-    replica_id: i32,
-    partitions: &BTreeMap<&str, Vec<i32>>,
-    timestamp: i64,
-) -> Option<BTreeMap<TopicPartition, i64>> {
-    let partition = |number: &i32| ListOffsetsPartition { partition_index: *number, timestamp, ..Default::default() };
-    let build = |_: i16| {
-        let topics = partitions.iter().map(|(name, numbers)| ListOffsetsTopic {
-            name: (*name).into(),
-            partitions: numbers.iter().map(partition).collect(),
-            ..Default::default()
-        });
-        ListOffsetsRequest { replica_id, topics: topics.collect(), ..Default::default() }
-    };
-    let answer = client.once(Target::Broker(node), build).ok()?;
-    let topics = answer.get().ok()?.topics;
-    let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)));
-    let known = all.filter(|(_, p)| p.error_code == 0 && p.offset >= 0);
-    Some(known.map(|(topic, p)| ((topic.name.to_string(), p.partition_index), p.offset)).collect())
+/// See [`Client::waiting_records`]. The client's metadata must have the topics.
+pub fn waiting<'a>(
+    session: &mut Session,
+    partitions: impl IntoIterator<Item = (&'a str, i32)>,
+) -> BTreeMap<TopicPartition, i64> {
+    let by_leader = session.client.by_leader(partitions);
+    let leaders: Vec<i32> = by_leader.keys().copied().collect();
+    let found = session.ask_each(&leaders, TIMEOUT, |client, node| client.waiting_records(node, &by_leader[&node]));
+    found.into_values().flatten().collect()
 }
 
 /// Limits the retries of the calls in `query`.

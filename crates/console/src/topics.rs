@@ -180,7 +180,7 @@ fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription])
     }
     let nodes: Vec<i32> = by_node.keys().copied().collect();
     let ends = session.ask_each(&nodes, NODE_TIMEOUT, |client, node| {
-        offsets::ask_broker(client, node, replica_id::DEBUGGING, &[(topic, by_node[&node].clone())].into(), LATEST)
+        client.offsets_of_broker(node, replica_id::DEBUGGING, &[(topic, by_node[&node].clone())].into(), LATEST)
     });
     let by_replica = |(node, ends): (i32, BTreeMap<TopicPartition, i64>)| {
         ends.into_iter().map(move |((_, partition), end)| ((node, partition), end))

@@ -130,6 +130,7 @@ impl Action<'_> {
 pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response {
     let is_dry_run = request.flag("dry_run");
     let (report, changes, warnings) = (json!({ "dry_run": is_dry_run }), Vec::new(), Vec::new());
+    session.client.doubtful_changes = 0;
     let mut action = Action { session, request, is_dry_run, report, changes, change_count: 0, warnings };
     match route(&mut action, path) {
         Ok(summary) => {
@@ -138,15 +139,17 @@ pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response
             (report["changes"], report["change_count"]) = (action.changes.into(), action.change_count.into());
             Response::json(report)
         }
-        // The client words the timeout of a retry as if it had sent nothing.
-        Err(ActionError(status, why)) if !is_dry_run && (status.starts_with("502") || why.contains("timed out")) => {
-            Response::error(
-                status,
-                &format!("{}. The change may have been made, or may still take effect.", why.trim_end_matches('.')),
-            )
-        }
+        // A retry of a change that has taken effect is rejected, for example because the topic now exists.
+        Err(ActionError(status, why)) if !is_dry_run && is_in_doubt(status, &why, &action) => Response::error(
+            "502 Bad Gateway",
+            &format!("{}. The change may have been made, or may still take effect.", why.trim_end_matches('.')),
+        ),
         Err(ActionError(status, why)) => Response::error(status, &why),
     }
+}
+
+fn is_in_doubt(status: &str, why: &str, action: &Action<'_>) -> bool {
+    action.session.client.doubtful_changes > 0 || status.starts_with("502") || why.contains("timed out")
 }
 
 /// Returns a sentence that says what the change does.

@@ -180,12 +180,12 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     let partitions = action.partitions(topic, None)?;
     let bounds = offsets::bounds(action.session, [topic], offsets::TIMEOUT);
     let records: i64 = bounds.values().map(|offsets| offsets.end - offsets.start).sum();
-    let is_counted = !warn_if_stalled(action, topic) && bounds.len() >= partitions.len();
+    let waiting = warn_of_waiting_records(action, topic, &partitions).filter(|_| bounds.len() >= partitions.len());
     if !action.is_dry_run {
         action.session.client.delete_topic(topic)?;
     }
     action.record_change("partitions", partitions.len(), ());
-    action.record_change("records", if is_counted { json!(records) } else { json!(UNKNOWN) }, ());
+    action.record_change("records", waiting.map_or(json!(UNKNOWN), |waiting| json!(records + waiting)), ());
     action.warn("The records, the settings and the groups' offsets in this topic cannot be restored.");
     if metadata::INTERNAL_TOPICS.contains(&topic) {
         action.warn("The brokers keep groups or transactions in this topic, so all applications lose that state.");
@@ -194,12 +194,17 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     Ok(format!("This deletes the topic {topic}."))
 }
 
-fn warn_if_stalled(action: &mut Action<'_>, topic: &str) -> bool {
-    let is_stalled = !action.session.client.stalled_topics([topic]).is_empty();
-    if is_stalled {
-        action.warn("The topic may have further records, which stay invisible until enough replicas are in sync.");
+/// Returns the number of records that consumers cannot see yet, if all leaders answer.
+fn warn_of_waiting_records(action: &mut Action<'_>, topic: &str, partitions: &[i32]) -> Option<i64> {
+    let counts = offsets::waiting(action.session, partitions.iter().map(|partition| (topic, *partition)));
+    let sum = counts.values().copied().fold(0, i64::saturating_add);
+    if sum > 0 {
+        action.warn(format!(
+            "The topic has {} that consumers cannot see until the followers catch up.",
+            counted(sum as usize, "further record")
+        ));
     }
-    is_stalled
+    (counts.len() >= partitions.len()).then_some(sum)
 }
 
 /// Raises the start offsets to the ends of the partitions, or to `offsets`.
@@ -211,7 +216,7 @@ pub fn delete_records(action: &mut Action<'_>, topic: &str, body: &Value) -> Res
     let listed = body.ids("partitions")?.or(wanted.as_ref().map(|wanted| wanted.keys().copied().collect()));
     action.require_confirmation(topic, "this deletes the topic's records")?;
     let partitions = action.partitions(topic, listed)?;
-    warn_if_stalled(action, topic);
+    warn_of_waiting_records(action, topic, &partitions);
     if let Some(mirror) = crate::mirrors::copier_of(action.session, &[topic])? {
         return Err(ActionError::conflict(format!("{topic} is a read-only copy of the mirror {mirror}")));
     }

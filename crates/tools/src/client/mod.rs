@@ -11,6 +11,7 @@ pub mod consumer;
 mod coordinator_lists;
 mod error;
 pub mod groups;
+mod log_ends;
 pub mod member;
 pub mod membership;
 mod metadata;
@@ -160,6 +161,12 @@ pub fn parse_bootstrap(text: &str) -> Result<Vec<Address>, ClientError> {
     Ok(out)
 }
 
+/// Whether a request may change something in the cluster.
+fn is_change(key: ApiKey) -> bool {
+    let is_query = key.name().contains("Describe") || key.name().starts_with("List");
+    !is_query && !matches!(key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::Fetch | ApiKey::OffsetFetch)
+}
+
 /// The node that a call goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -184,6 +191,8 @@ pub struct Client {
     has_explained: AtomicBool,
     /// The number of attempts that [`Client::call`] has repeated.
     retries: u64,
+    /// The number of requests for a change that the cluster may have made without reporting it.
+    pub doubtful_changes: u64,
 }
 
 impl Client {
@@ -199,6 +208,7 @@ impl Client {
             warned,
             has_explained,
             retries: 0,
+            doubtful_changes: 0,
         }
     }
 
@@ -225,6 +235,7 @@ impl Client {
                     reached = true;
                     let code = verdict(&answer.get()?);
                     let again = code.is_retriable() && Instant::now() < deadline;
+                    self.doubtful_changes += u64::from(code.is_retriable() && is_change(R::KEY));
                     if !again {
                         return Ok(answer);
                     }
@@ -284,6 +295,7 @@ impl Client {
             self.warn(&format!("Connection to node {id} was lost: {error}"));
         }
         if matches!(result, Err(ClientError::Network(_) | ClientError::Malformed(_) | ClientError::OverBudget(_))) {
+            self.doubtful_changes += u64::from(is_change(R::KEY));
             self.connections.remove(&id);
             self.next = (self.next + 1) % self.settings.bootstrap.len().max(1);
         }

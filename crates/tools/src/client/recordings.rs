@@ -1,6 +1,6 @@
 //! Fetches the nodes' event recordings, and the topics' `min.insync.replicas`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronicle::{EventKind, Query, Recording, TAG};
@@ -164,26 +164,6 @@ impl Client {
         let mut client = Client::new(settings);
         client.metadata.brokers.clone_from(&self.metadata.brokers);
         client
-    }
-
-    /// Returns the topics that may have acknowledged records above a high watermark, because an ISR is or may be below the minimum. The
-    /// client's metadata must have them.
-    pub fn stalled_topics<'a>(&mut self, topics: impl IntoIterator<Item = &'a str>) -> BTreeSet<String> {
-        let smallest_isr = |name: &str| {
-            let short = self
-                .metadata
-                .topics
-                .get(name)?
-                .partitions
-                .values()
-                .filter(|p| p.leader >= 0 && p.isr.len() < p.replicas.len());
-            Some((name.to_owned(), short.map(|p| p.isr.len()).min()?))
-        };
-        let (names, sizes): (Vec<String>, Vec<usize>) = topics.into_iter().filter_map(smallest_isr).unzip();
-        let minimums = if names.is_empty() { BTreeMap::new() } else { self.min_isr(&names).unwrap_or_default() };
-        let stalled =
-            names.into_iter().zip(sizes).filter(|(name, isr)| minimums.get(name).is_none_or(|minimum| isr < minimum));
-        stalled.map(|(name, _)| name).collect()
     }
 
     /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.

@@ -95,6 +95,7 @@ fn print_partitions(group: &GroupLag, terminal: &mut Terminal<'_>) {
         let lag = row.lag.count().map_or_else(|| "unknown".to_owned(), |lag| lag.to_string());
         let note = match row.lag {
             Lag::Overtaken { deleted, left } => format!("{deleted} offsets were deleted unread, and {left} remain"),
+            Lag::Known(_) if row.waiting > 0 => format!("{} of them are not replicated yet", row.waiting),
             _ => row.lag.reason().unwrap_or_default().to_owned(),
         };
         let (partition, clients) = (or_dash(row.partition), Some(row.clients.join(",")).filter(|all| !all.is_empty()));
@@ -129,6 +130,7 @@ fn to_json(group: &GroupLag) -> Value {
             "start": row.start,
             "end": row.end,
             "lag": row.lag.count(),
+            "waiting": row.waiting,
             "unknown": row.lag.reason(),
             "clients": row.clients,
         })

@@ -39,6 +39,8 @@ pub struct PartitionLag {
     pub offset: Option<i64>,
     pub start: Option<i64>,
     pub end: Option<i64>,
+    /// These records lie beyond `end` until the followers have them. The lag includes them.
+    pub waiting: i64,
     pub lag: Lag,
     pub clients: Vec<String>,
 }
@@ -55,21 +57,25 @@ pub enum Lag {
 }
 
 impl Lag {
-    /// `range` has the start and the end of the log.
-    fn of(position: Option<Position>, range: Result<(i64, i64), &'static str>) -> Lag {
-        match (position, range) {
-            (_, Err(reason)) => Lag::Unknown(reason),
+    fn of(position: Option<Position>, range: Result<LogRange, &'static str>) -> Lag {
+        let LogRange { start, end, waiting } = match range {
+            Ok(range) => range,
+            Err(reason) => return Lag::Unknown(reason),
+        };
+        let with_waiting = |count: i64| count.saturating_add(waiting);
+        match position {
             // The partition has never had a record.
-            (None, Ok((_, 0))) => Lag::Known(0),
-            (None, _) => Lag::Unknown("no committed offset"),
-            (Some(at), Ok((_, end))) if at.offset > end => Lag::Unknown("the offset is beyond the end of the log"),
+            None if end == 0 && waiting == 0 => Lag::Known(0),
+            None => Lag::Unknown("no committed offset"),
+            Some(at) if at.offset > end => Lag::Unknown("the offset is beyond the end of the log"),
             // A share group's stored start offset can lie before records that it has finished.
-            (Some(Position { share_lag: Some(Lag::Known(0)), .. }), _) => Lag::Known(0),
-            (Some(at), Ok((start, end))) if at.offset < start => {
-                Lag::Overtaken { deleted: start - at.offset, left: (end - start).max(0) }
+            Some(Position { share_lag: Some(Lag::Known(0)), .. }) => Lag::Known(waiting),
+            Some(at) if at.offset < start => {
+                Lag::Overtaken { deleted: start - at.offset, left: with_waiting((end - start).max(0)) }
             }
-            (Some(Position { share_lag: Some(lag), .. }), _) => lag,
-            (Some(at), Ok((_, end))) => Lag::Known(end - at.offset),
+            Some(Position { share_lag: Some(Lag::Known(count)), .. }) => Lag::Known(with_waiting(count)),
+            Some(Position { share_lag: Some(lag), .. }) => lag,
+            Some(at) => Lag::Known(with_waiting(end - at.offset)),
         }
     }
 
@@ -116,7 +122,15 @@ struct GroupState {
     clients: BTreeMap<TopicPartition, Vec<String>>,
 }
 
-type Ranges = BTreeMap<TopicPartition, (i64, i64)>;
+#[derive(Clone, Copy)]
+struct LogRange {
+    start: i64,
+    /// The high watermark.
+    end: i64,
+    waiting: i64,
+}
+
+type Ranges = BTreeMap<TopicPartition, LogRange>;
 
 /// Surveys the named groups, or all if `named` is empty.
 pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey, String> {
@@ -147,11 +161,6 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
     }
     // The ends are read after the offsets, so an active group is never ahead of them.
     let ranges = ranges(&mut client, &states).map_err(text)?;
-    let topics = BTreeSet::from_iter(ranges.keys().map(|(topic, _)| topic.as_str()));
-    let stalled = client.stalled_topics(topics);
-    for state in states.iter_mut().filter(|state| !stalled.is_disjoint(&state.topics)) {
-        state.summary.gap.get_or_insert_with(|| "more records may wait for in-sync replicas".into());
-    }
     let groups = states.into_iter().map(|state| state.into_lag(&client, &ranges)).collect();
     Ok(Survey { groups, omissions })
 }
@@ -277,8 +286,8 @@ impl GroupState {
                     _ if client.metadata.is_missing(&topic) => "the topic does not exist",
                     _ => "the topic has no metadata",
                 });
-                let (partition, offset, start, end, clients) = Default::default();
-                let row = PartitionLag { topic: topic.clone(), partition, offset, start, end, lag, clients };
+                let (partition, offset, start, end, waiting, clients) = Default::default();
+                let row = PartitionLag { topic: topic.clone(), partition, offset, start, end, waiting, lag, clients };
                 self.summary.partitions.push(row);
             }
             for partition in partitions {
@@ -290,8 +299,9 @@ impl GroupState {
                     topic: topic.clone(),
                     partition: Some(partition),
                     offset: position.map(|position| position.offset),
-                    start: range.map(|(start, _)| start),
-                    end: range.map(|(_, end)| end),
+                    start: range.map(|range| range.start),
+                    end: range.map(|range| range.end),
+                    waiting: range.map_or(0, |range| range.waiting),
                     lag: match range {
                         Some(_) if self.failed.contains(&key) => Lag::Unknown("the coordinator reports an error"),
                         _ => Lag::of(position, range.ok_or(why)),
@@ -323,7 +333,13 @@ fn ranges(client: &mut Client, states: &[GroupState]) -> Result<Ranges, ClientEr
     };
     let starts = ask(wanted, EARLIEST);
     let ends = ask(starts.keys().cloned().collect(), LATEST);
-    Ok(ends.into_iter().filter_map(|(key, end)| Some((key.clone(), (*starts.get(&key)?, end)))).collect())
+    let by_leader = client.by_leader(ends.keys().map(|(topic, partition)| (topic.as_str(), *partition)));
+    let waiting = by_leader.iter().filter_map(|(leader, partitions)| client.waiting_records(*leader, partitions));
+    let range = |(key, waiting): (TopicPartition, i64)| {
+        let range = LogRange { start: *starts.get(&key)?, end: *ends.get(&key)?, waiting };
+        Some((key, range))
+    };
+    Ok(waiting.flatten().filter_map(range).collect())
 }
 
 #[cfg(test)]
@@ -332,16 +348,25 @@ mod tests {
 
     #[test]
     fn a_lag_is_known_only_inside_the_log() {
+        let log = |start, end| Ok(LogRange { start, end, waiting: 0 });
         let at = |offset| Some(Position { offset, share_lag: None });
-        assert_eq!(Lag::of(at(7), Ok((5, 10))), Lag::Known(3));
-        assert_eq!(Lag::of(None, Ok((0, 0))), Lag::Known(0));
-        assert_eq!(Lag::of(at(2), Ok((10, 10))), Lag::Overtaken { deleted: 8, left: 0 });
+        assert_eq!(Lag::of(at(7), log(5, 10)), Lag::Known(3));
+        assert_eq!(Lag::of(None, log(0, 0)), Lag::Known(0));
+        assert_eq!(Lag::of(at(2), log(10, 10)), Lag::Overtaken { deleted: 8, left: 0 });
         let shared = Some(Position { offset: 7, share_lag: Some(Lag::Known(1)) });
-        assert_eq!(Lag::of(shared, Ok((5, 10))), Lag::Known(1));
-        for (position, range) in
-            [(None, Ok((10, 10))), (at(11), Ok((5, 10))), (at(7), Err("offline")), (shared, Err(""))]
+        assert_eq!(Lag::of(shared, log(5, 10)), Lag::Known(1));
+        for (position, range) in [(None, log(10, 10)), (at(11), log(5, 10)), (at(7), Err("offline")), (shared, Err(""))]
         {
             assert_eq!(Lag::of(position, range).count(), None);
         }
+    }
+
+    #[test]
+    fn a_lag_includes_the_records_that_wait_for_followers() {
+        let log = |end| Ok(LogRange { start: 0, end, waiting: 5 });
+        for share_lag in [None, Some(Lag::Known(0))] {
+            assert_eq!(Lag::of(Some(Position { offset: 7, share_lag }), log(7)), Lag::Known(5));
+        }
+        assert_eq!(Lag::of(None, log(0)).count(), None);
     }
 }

@@ -121,12 +121,14 @@ function groupDetails(group: Group, sorting: Sorting): Child {
   const next = ({ topic, partition, committed, lag, end }: PartitionRow): Child => {
     // A leader is ahead of the start offset that the share coordinator has stored.
     const offset = atLeader.get(`${topic}-${partition}`)?.start_offset ?? (share && lag === 0 ? end : committed);
-    return lag && offset !== null ? recordLink(topic, partition, offset, number(offset)) : number(offset);
+    return lag && offset !== null && offset !== end ? recordLink(topic, partition, offset, number(offset)) : number(offset);
   };
   const owner = (row: PartitionRow): Child =>
     (!row.owner ? h("span", { class: "quiet" }, "none") : row.owner_count > 1 ? count(row.owner_count, "member") : clients.get(row.owner) ?? row.owner);
-  const partition = (row: PartitionRow): Child =>
-    [link(["topic", row.topic], `${row.topic}-${row.partition}`), row.unknown && h("small", { class: "reason" }, UNKNOWN_LAG[row.unknown])];
+  const partition = (row: PartitionRow): Child => {
+    const reason = row.unknown ? UNKNOWN_LAG[row.unknown] : row.waiting > 0 && `${number(row.waiting)} not replicated yet`;
+    return [link(["topic", row.topic], `${row.topic}-${row.partition}`), reason && h("small", { class: "reason" }, reason)];
+  };
   const columns: Column<PartitionRow>[] = [
     { head: "Partition", style: "grow", cell: partition, order: (row) => row.topic },
     { head: "Consumer", style: "optional", cell: owner },
