@@ -97,11 +97,10 @@ impl GroupLag {
 pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>> {
     let topics: BTreeSet<&str> = groups.iter().flat_map(|group| &group.topics).map(String::as_str).collect();
     session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics.iter().copied())), false)?;
-    let mut logs = offsets::bounds(session, topics.iter().copied(), offsets::TIMEOUT);
-    let waiting = offsets::waiting(session, logs.keys().map(|(topic, partition)| (topic.as_str(), *partition)));
-    logs.retain(|key, _| waiting.contains_key(key));
+    let logs = offsets::bounds_and_waiting(session, topics.iter().copied());
     // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
-    let may_have_records = |key: &TopicPartition| logs.get(key).is_none_or(|log| !log.is_empty() || waiting[key] > 0);
+    let may_have_records =
+        |key: &TopicPartition| logs.get(key).is_none_or(|(log, waiting)| !log.is_empty() || *waiting > 0);
     let mut occupied: BTreeMap<&str, Vec<TopicPartition>> = BTreeMap::new();
     for name in topics {
         if let Some(topic) = session.client.metadata.topics.get(name).filter(|topic| !topic.partitions.is_empty()) {
@@ -118,14 +117,14 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
         let mut lag = GroupLag { is_partial, has_topics: !group.topics.is_empty(), ..Default::default() };
         let mut behind = Vec::new();
         for (key, position) in &group.positions {
-            let (log, records) = (logs.get(key).cloned(), position.lag(logs.get(key)));
+            let (log, waiting) = logs.get(key).cloned().unzip();
+            let (records, waiting) = (position.lag(log.as_ref()), waiting.unwrap_or(0));
             if let (Ok(records @ 1..), Some(log)) = (records, &log) {
                 // The stored start offset of a share group may still point at a finished record, so it is not used here.
                 let unread = log.end.saturating_sub(records).max(log.start)..log.end;
                 // The age of deleted records is unknown.
                 behind.extend((!unread.is_empty()).then_some((-records, key, unread)));
             }
-            let waiting = waiting.get(key).copied().unwrap_or(0);
             let records = match position {
                 Position::Uncommitted if waiting > 0 => Err("no-commit"),
                 _ => records.map(|records| records.saturating_add(waiting)),

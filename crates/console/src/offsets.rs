@@ -5,9 +5,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
-use protocol::enums::replica_id;
-use tools::client::Client;
 use tools::client::consumer::TopicPartition;
+use tools::client::{Client, OffsetQuery};
 
 use crate::api::Session;
 
@@ -47,31 +46,47 @@ pub fn bounds<'a>(
     topics: impl IntoIterator<Item = &'a str>,
     timeout: Duration,
 ) -> BTreeMap<TopicPartition, Range<i64>> {
-    let client = &session.client;
-    let keys = topics.into_iter().flat_map(|topic| {
-        let partitions = client.metadata.topics.get(topic).into_iter().flat_map(|known| known.partitions.keys());
-        partitions.map(move |partition| (topic, *partition))
-    });
-    let by_leader = client.by_leader(keys);
-    let leaders: Vec<i32> = by_leader.keys().copied().collect();
-    let found = session.ask_each(&leaders, timeout, |client, node| {
-        let mut ask = |time| client.offsets_of_broker(node, replica_id::CONSUMER, &by_leader[&node], time);
-        let (starts, ends) = (ask(EARLIEST)?, ask(LATEST)?);
-        let range = |(key, start): (TopicPartition, i64)| ends.get(&key).map(|end| (key, start.min(*end)..*end));
-        Some(starts.into_iter().filter_map(range).collect::<Vec<_>>())
-    });
-    found.into_values().flatten().collect()
+    ask_leaders(session, topics, timeout, |client, query| {
+        Some(ranges(query.offsets(client, EARLIEST)?, &query.offsets(client, LATEST)?).collect())
+    })
 }
 
-/// See [`Client::waiting_records`]. The client's metadata must have the topics.
-pub fn waiting<'a>(
+/// Like [`bounds`], with the number of records that consumers cannot see until the followers have them.
+pub fn bounds_and_waiting<'a>(
     session: &mut Session,
-    partitions: impl IntoIterator<Item = (&'a str, i32)>,
-) -> BTreeMap<TopicPartition, i64> {
-    let by_leader = session.client.by_leader(partitions);
-    let leaders: Vec<i32> = by_leader.keys().copied().collect();
-    let found = session.ask_each(&leaders, TIMEOUT, |client, node| client.waiting_records(node, &by_leader[&node]));
-    found.into_values().flatten().collect()
+    topics: impl IntoIterator<Item = &'a str>,
+) -> BTreeMap<TopicPartition, (Range<i64>, i64)> {
+    ask_leaders(session, topics, TIMEOUT, |client, query| {
+        let (starts, log_ends) = (query.offsets(client, EARLIEST)?, query.log_ends(client)?);
+        let with_waiting = |(key, range): (TopicPartition, Range<i64>)| {
+            let waiting = (log_ends.get(&key)? - range.end).max(0);
+            Some((key, (range, waiting)))
+        };
+        Some(ranges(starts, &query.offsets(client, LATEST)?).filter_map(with_waiting).collect())
+    })
+}
+
+fn ranges(
+    starts: BTreeMap<TopicPartition, i64>,
+    ends: &BTreeMap<TopicPartition, i64>,
+) -> impl Iterator<Item = (TopicPartition, Range<i64>)> {
+    starts.into_iter().filter_map(|(key, start)| ends.get(&key).map(|end| (key, start.min(*end)..*end)))
+}
+
+fn ask_leaders<'a, T: Send>(
+    session: &mut Session,
+    topics: impl IntoIterator<Item = &'a str>,
+    timeout: Duration,
+    ask: impl Fn(&mut Client, &OffsetQuery<'_>) -> Option<Vec<(TopicPartition, T)>> + Sync,
+) -> BTreeMap<TopicPartition, T> {
+    let metadata = &session.client.metadata;
+    let keys = topics.into_iter().flat_map(|topic| {
+        let partitions = metadata.topics.get(topic).into_iter().flat_map(|known| known.partitions.keys());
+        partitions.map(move |partition| (topic, *partition))
+    });
+    let queries = OffsetQuery::by_leader(metadata, keys);
+    let leaders: Vec<i32> = queries.keys().copied().collect();
+    session.ask_each(&leaders, timeout, |client, node| ask(client, &queries[&node])).into_values().flatten().collect()
 }
 
 /// Limits the retries of the calls in `query`.

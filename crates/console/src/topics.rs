@@ -5,12 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use metadata::config::topic_key;
-use protocol::enums::list_offsets_timestamp::LATEST;
-use protocol::enums::replica_id;
 use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::consumer::TopicPartition;
-use tools::client::{Client, ClientError, Partition, PartitionDescription, Resource, Topic, Topics};
+use tools::client::{Client, ClientError, OffsetQuery, Partition, PartitionDescription, Resource, Topic, Topics};
 
 use crate::api::{ApiError, Result, Session};
 use crate::cluster::explained;
@@ -180,7 +178,7 @@ fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription])
     }
     let nodes: Vec<i32> = by_node.keys().copied().collect();
     let ends = session.ask_each(&nodes, NODE_TIMEOUT, |client, node| {
-        client.offsets_of_broker(node, replica_id::DEBUGGING, &[(topic, by_node[&node].clone())].into(), LATEST)
+        OffsetQuery { node, partitions: [(topic, by_node[&node].clone())].into() }.log_ends(client)
     });
     let by_replica = |(node, ends): (i32, BTreeMap<TopicPartition, i64>)| {
         ends.into_iter().map(move |((_, partition), end)| ((node, partition), end))

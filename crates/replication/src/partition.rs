@@ -108,7 +108,8 @@ pub struct Partition {
     pub(crate) copied_end: Option<Offset>,
     /// The log has records whose copy in remote storage is missing, damaged or out of reach. The other replicas may have deleted theirs.
     pub may_have_last_copy: bool,
-    /// The end of the last batch that this process has taken from a producer without `acks=all`.
+    /// The uncommitted records below this offset may have been acknowledged. They were produced without `acks=all`, or in an
+    /// earlier leader epoch.
     early_ack_end: Offset,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
@@ -276,6 +277,7 @@ impl Partition {
         let is_newer = new.partition_epoch > self.state.partition_epoch;
         let before = std::mem::replace(&mut self.state, new);
         if !same_epoch {
+            self.early_ack_end = self.log.end_offset();
             (self.leader_high_watermark, self.leader_log_start) = (Offset::NONE, LeaderStart::requested(Offset::NONE));
         }
         if !(was_leader && same_epoch) && self.must_ask_remote_storage() {

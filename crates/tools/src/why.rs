@@ -306,7 +306,7 @@ pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
         why = investigate(client, &query, &about)?;
     }
     match group_exists(&why.seen, group).or(has_no_groups.then_some(false)) {
-        Some(true) => {}
+        Some(true) => add_share_losses(client, group, &mut why),
         Some(false) => {
             why.report_absence(&format!("There is no group {group} now."));
             why.sentences.retain(|sentence| sentence.partitions.iter().all(|(topic, _)| topic != OFFSETS_TOPIC));
@@ -320,6 +320,29 @@ pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
         }
     }
     Ok(why)
+}
+
+/// Only a share group can have losses that no node reports, and it has no committed offsets.
+fn add_share_losses(client: &mut Client, group: &str, why: &mut Why) {
+    if why.seen.iter().any(|entry| matches!(entry.event.kind, EventKind::GroupOffset { .. })) {
+        return;
+    }
+    let mut client = client.with_short_timeouts();
+    client.settings.api_timeout = client.settings.request_timeout;
+    match crate::lag::share_losses(&mut client, group) {
+        Ok(losses) => {
+            let Some(((topic, partition), _)) = losses.first() else { return };
+            let count = losses.iter().map(|(_, count)| *count).fold(0, i64::saturating_add);
+            let others =
+                if losses.len() > 1 { format!(" and {} more partitions", losses.len() - 1) } else { String::new() };
+            why.now.push(sanitize(&format!(
+                "Now share group {group} is behind the log start of {topic}-{partition}{others}: retention or DeleteRecords removed \
+                 at least {count} offsets that it had not finished. It continues at the start of the log."
+            )));
+        }
+        Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) || error.is_unsupported_version() => {}
+        Err(error) => why.missing.push(sanitize(&format!("The start offsets of a share group are missing: {error}"))),
+    }
 }
 
 /// Fetches the recordings of all nodes. With a `topic`, they include only that topic's partition events. The lines of `now`

@@ -88,36 +88,42 @@ fn why(cluster: &mut Cluster) -> Vec<String> {
     sentences.filter(|text| text.contains("quarantine")).collect()
 }
 
-/// Writes 4 MB with `acks=1` while the follower cannot fetch, and then reassigns the partition. Returns the old leader's entries
-/// and the new leader's log end.
-fn reassign_beside_stalled_follower(replicas: fn(i32, i32) -> Vec<i32>) -> (Vec<Entry>, i64) {
+/// Writes offsets 1 to 8 with `acks=1` while the follower cannot fetch, and then makes the moves. They name the first leader
+/// as 0, the follower as 1 and the third broker as 2. Returns the offsets in all quarantines, and the last leader's log end.
+fn reassign_beside_stalled_follower(moves: &[&[usize]]) -> (Vec<(i64, i64)>, i64) {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
     cluster.run(500);
     let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let ids = [leader, follower, 6 - leader - follower];
     assert_eq!(cluster.produce(leader, topic, "committed"), (ErrorCode::None, 0));
-    cluster.set_route(follower, leader, testing::Route::Broken);
+    [ids[0], ids[2]].into_iter().for_each(|other| cluster.set_route(follower, other, testing::Route::Broken));
     (0..8).for_each(|_| cluster.produce_unreplicated(leader, topic, &"x".repeat(500_000)));
-    cluster.reassign(leader, replicas(follower, 6 - leader - follower));
-    cluster.run_until("the move ends", |cluster| !cluster.partition(topic, 0).replicas.contains(&leader));
-    cluster.run(1_000);
+    for places in moves {
+        let replicas: Vec<i32> = places.iter().map(|place| ids[*place]).collect();
+        cluster.reassign(leader, replicas.clone());
+        cluster.run_until("the move ends", |cluster| cluster.partition(topic, 0).replicas == replicas);
+        cluster.run(200);
+    }
     assert!(!cluster.members[&leader].disk.exists(Path::new("/data/t-0")));
-    let new_leader = cluster.leader(topic);
-    let end = cluster.produce(new_leader, topic, "next").1;
-    (storage::quarantine::list(&cluster.members[&leader].disk, Path::new("/data")).expect("a directory"), end)
+    let entries = ids.map(|id| storage::quarantine::list(&cluster.members[&id].disk, Path::new("/data")));
+    let entries = entries.into_iter().flat_map(|list| list.expect("a directory"));
+    let offsets = entries.map(|entry| (entry.summary.first_offset.0, entry.summary.last_offset.0)).collect();
+    let last_leader = cluster.leader(topic);
+    let to = PartitionKey::new(topic, 0);
+    (offsets, cluster.produce_any(last_leader, to, (None, Some("next")), 1).1)
 }
 
 #[test]
 fn a_new_replica_copies_the_records_that_a_stalled_follower_lacks() {
-    assert_eq!(reassign_beside_stalled_follower(|follower, other| vec![other, follower]), (vec![], 9));
+    assert_eq!(reassign_beside_stalled_follower(&[&[2, 1]]), (vec![], 9));
 }
 
 #[test]
 fn a_removed_leader_keeps_the_acknowledged_records_that_only_it_has() {
-    let (entries, end) = reassign_beside_stalled_follower(|follower, _| vec![follower]);
-    let offsets = entries.iter().map(|entry| (entry.summary.first_offset.0, entry.summary.last_offset.0));
-    assert_eq!((offsets.collect(), end), (vec![(1, 8)], 1));
+    assert_eq!(reassign_beside_stalled_follower(&[&[1]]), (vec![(1, 8)], 1));
+    assert_eq!(reassign_beside_stalled_follower(&[&[2, 1], &[1]]), (vec![(1, 8)], 1));
 }
 
 #[test]

@@ -178,14 +178,14 @@ fn warn_of_index(action: &mut Action<'_>, topic: &str) {
 pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     action.require_confirmation(topic, "this deletes the topic's records")?;
     let partitions = action.partitions(topic, None)?;
-    let bounds = offsets::bounds(action.session, [topic], offsets::TIMEOUT);
-    let records: i64 = bounds.values().map(|offsets| offsets.end - offsets.start).sum();
-    let waiting = warn_of_waiting_records(action, topic, &partitions).filter(|_| bounds.len() >= partitions.len());
+    let logs = offsets::bounds_and_waiting(action.session, [topic]);
+    let records: i64 = logs.values().map(|(offsets, waiting)| offsets.end - offsets.start + waiting).sum();
+    let is_counted = logs.len() >= partitions.len();
     if !action.is_dry_run {
         action.session.client.delete_topic(topic)?;
     }
     action.record_change("partitions", partitions.len(), ());
-    action.record_change("records", waiting.map_or(json!(UNKNOWN), |waiting| json!(records + waiting)), ());
+    action.record_change("records", if is_counted { json!(records) } else { json!(UNKNOWN) }, ());
     action.warn("The records, the settings and the groups' offsets in this topic cannot be restored.");
     if metadata::INTERNAL_TOPICS.contains(&topic) {
         action.warn("The brokers keep groups or transactions in this topic, so all applications lose that state.");
@@ -194,17 +194,13 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     Ok(format!("This deletes the topic {topic}."))
 }
 
-/// Returns the number of records that consumers cannot see yet, if all leaders answer.
-fn warn_of_waiting_records(action: &mut Action<'_>, topic: &str, partitions: &[i32]) -> Option<i64> {
-    let counts = offsets::waiting(action.session, partitions.iter().map(|partition| (topic, *partition)));
-    let sum = counts.values().copied().fold(0, i64::saturating_add);
-    if sum > 0 {
-        action.warn(format!(
-            "The topic has {} that consumers cannot see until the followers catch up.",
-            counted(sum as usize, "further record")
-        ));
+fn warn_of_waiting_records(action: &mut Action<'_>, topic: &str, partitions: &[i32]) {
+    let logs = offsets::bounds_and_waiting(action.session, [topic]);
+    let listed = partitions.iter().filter_map(|partition| logs.get(&(topic.to_owned(), *partition)));
+    let waiting = listed.map(|(_, waiting)| *waiting as usize).fold(0, usize::saturating_add);
+    if waiting > 0 {
+        action.warn(format!("This keeps {} that the followers have not copied yet.", counted(waiting, "newer record")));
     }
-    (counts.len() >= partitions.len()).then_some(sum)
 }
 
 /// Raises the start offsets to the ends of the partitions, or to `offsets`.

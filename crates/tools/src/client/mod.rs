@@ -11,7 +11,7 @@ pub mod consumer;
 mod coordinator_lists;
 mod error;
 pub mod groups;
-mod log_ends;
+mod list_offsets;
 pub mod member;
 pub mod membership;
 mod metadata;
@@ -59,6 +59,7 @@ pub use connection::{
 };
 use error::not_enabled;
 pub use error::{ClientError, exception_class, not_of_controllers};
+pub use list_offsets::OffsetQuery;
 pub use metadata::{Broker, Metadata, Partition, Topic, Topics};
 pub use reassign::Cancellation;
 pub use recordings::{MissingRecording, Recordings};

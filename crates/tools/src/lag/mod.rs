@@ -10,6 +10,7 @@ use crate::argparse::{Parsed, Program, flag, value};
 use crate::bootstrap;
 use crate::terminal::{Terminal, printable};
 use crate::why::named;
+pub(crate) use survey::share_losses;
 use survey::{GroupLag, Lag, PartitionLag};
 
 pub(crate) const PROGRAM: Program = Program {

@@ -8,7 +8,7 @@ use protocol::error::ErrorCode;
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::groups::{GroupDescription, OFFSETS_TOPIC, lacks_assignments};
 use crate::client::visibility::Visibility;
-use crate::client::{Client, ClientError, Topics};
+use crate::client::{Client, ClientError, OffsetQuery, Topics};
 use crate::props::Props;
 
 /// A person waits for the answer, and "unknown" is one.
@@ -70,9 +70,13 @@ impl Lag {
             Some(at) if at.offset > end => Lag::Unknown("the offset is beyond the end of the log"),
             // A share group's stored start offset can lie before records that it has finished.
             Some(Position { share_lag: Some(Lag::Known(0)), .. }) => Lag::Known(waiting),
-            Some(at) if at.offset < start => {
-                Lag::Overtaken { deleted: start - at.offset, left: with_waiting((end - start).max(0)) }
-            }
+            Some(at) if at.offset < start => match (at.share_lag, (end - start).max(0)) {
+                (None, left) => Lag::Overtaken { deleted: start - at.offset, left: with_waiting(left) },
+                (Some(Lag::Known(count)), left) if count > left => {
+                    Lag::Overtaken { deleted: count - left, left: with_waiting(left) }
+                }
+                _ => Lag::Unknown("records may have been deleted unread"),
+            },
             Some(Position { share_lag: Some(Lag::Known(count)), .. }) => Lag::Known(with_waiting(count)),
             Some(Position { share_lag: Some(lag), .. }) => lag,
             Some(at) => Lag::Known(with_waiting(end - at.offset)),
@@ -201,14 +205,7 @@ impl GroupState {
             return described;
         }
         if self.summary.kind == Some("share") {
-            let (offsets, failed) = client.share_offsets_and_failures(&name)?;
-            self.topics.extend(failed.iter().map(|(topic, _)| topic.clone()));
-            self.failed.extend(failed);
-            for (key, found) in offsets {
-                self.topics.insert(key.0.clone());
-                let share_lag = Some(found.lag.map_or(Lag::Unknown("the coordinator reports no lag"), Lag::Known));
-                self.positions.extend(found.start_offset.map(|offset| (key, Position { offset, share_lag })));
-            }
+            self.read_share_offsets(client, &name)?;
         } else {
             for (key, committed) in client.committed(&name, None)? {
                 self.topics.insert(key.0.clone());
@@ -216,6 +213,18 @@ impl GroupState {
             }
         }
         described
+    }
+
+    fn read_share_offsets(&mut self, client: &mut Client, group: &str) -> Result<(), ClientError> {
+        let (offsets, failed) = client.share_offsets_and_failures(group)?;
+        self.topics.extend(failed.iter().map(|(topic, _)| topic.clone()));
+        self.failed.extend(failed);
+        for (key, found) in offsets {
+            self.topics.insert(key.0.clone());
+            let share_lag = Some(found.lag.map_or(Lag::Unknown("the coordinator reports no lag"), Lag::Known));
+            self.positions.extend(found.start_offset.map(|offset| (key, Position { offset, share_lag })));
+        }
+        Ok(())
     }
 
     /// Each type of group has its own request, which answers "not found" for the other types.
@@ -325,21 +334,33 @@ fn ranges(client: &mut Client, states: &[GroupState]) -> Result<Ranges, ClientEr
         let online = partitions.filter(|partition| client.metadata.leader(topic, **partition).is_some());
         wanted.extend(online.map(|partition| (topic.to_owned(), *partition)));
     }
-    let mut ask = |keys: Vec<TopicPartition>, timestamp: i64| -> BTreeMap<TopicPartition, i64> {
-        let wanted: Vec<(TopicPartition, i64)> = keys.into_iter().map(|key| (key, timestamp)).collect();
-        let found =
-            client.offsets(&wanted, false).into_iter().filter_map(|(key, found)| Some((key, found.ok()?.offset)));
-        found.filter(|(_, offset)| *offset >= 0).collect()
-    };
-    let starts = ask(wanted, EARLIEST);
-    let ends = ask(starts.keys().cloned().collect(), LATEST);
-    let by_leader = client.by_leader(ends.keys().map(|(topic, partition)| (topic.as_str(), *partition)));
-    let waiting = by_leader.iter().filter_map(|(leader, partitions)| client.waiting_records(*leader, partitions));
-    let range = |(key, waiting): (TopicPartition, i64)| {
-        let range = LogRange { start: *starts.get(&key)?, end: *ends.get(&key)?, waiting };
+    let starts = offsets(client, wanted, EARLIEST);
+    let queries = OffsetQuery::by_leader(&client.metadata, starts.keys().map(|(topic, number)| (&**topic, *number)));
+    let log_ends: BTreeMap<_, _> = queries.values().filter_map(|query| query.log_ends(client)).flatten().collect();
+    let range = |(key, end): (TopicPartition, i64)| {
+        let range = LogRange { start: *starts.get(&key)?, end, waiting: (log_ends.get(&key)? - end).max(0) };
         Some((key, range))
     };
-    Ok(waiting.flatten().filter_map(range).collect())
+    Ok(offsets(client, log_ends.keys().cloned().collect(), LATEST).into_iter().filter_map(range).collect())
+}
+
+fn offsets(client: &mut Client, keys: Vec<TopicPartition>, timestamp: i64) -> BTreeMap<TopicPartition, i64> {
+    let wanted: Vec<(TopicPartition, i64)> = keys.into_iter().map(|key| (key, timestamp)).collect();
+    let found = client.offsets(&wanted, false).into_iter().filter_map(|(key, found)| Some((key, found.ok()?.offset)));
+    found.filter(|(_, offset)| *offset >= 0).collect()
+}
+
+/// Returns the partitions in which a share group has lost unfinished records, with a lower bound of their number. The group's
+/// leaders notice that only when a member fetches.
+pub fn share_losses(client: &mut Client, group: &str) -> Result<Vec<(TopicPartition, i64)>, ClientError> {
+    let mut state = GroupState::default();
+    state.read_share_offsets(client, group)?;
+    let ranges = ranges(client, std::slice::from_ref(&state))?;
+    let loss = |(key, position): (TopicPartition, Position)| match Lag::of(Some(position), Ok(*ranges.get(&key)?)) {
+        Lag::Overtaken { deleted, .. } => Some((key, deleted)),
+        _ => None,
+    };
+    Ok(state.positions.into_iter().filter_map(loss).collect())
 }
 
 #[cfg(test)]
@@ -355,6 +376,10 @@ mod tests {
         assert_eq!(Lag::of(at(2), log(10, 10)), Lag::Overtaken { deleted: 8, left: 0 });
         let shared = Some(Position { offset: 7, share_lag: Some(Lag::Known(1)) });
         assert_eq!(Lag::of(shared, log(5, 10)), Lag::Known(1));
+        // Ten records after the stored start offset are finished.
+        let stale = Some(Position { offset: 0, share_lag: Some(Lag::Known(10)) });
+        assert_eq!(Lag::of(stale, log(18, 20)), Lag::Overtaken { deleted: 8, left: 2 });
+        assert!(matches!(Lag::of(stale, log(10, 20)), Lag::Unknown(_)));
         for (position, range) in [(None, log(10, 10)), (at(11), log(5, 10)), (at(7), Err("offline")), (shared, Err(""))]
         {
             assert_eq!(Lag::of(position, range).count(), None);
