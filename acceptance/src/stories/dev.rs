@@ -109,7 +109,18 @@ fn second_terminal(env: &Env, dir: &Path, base: u16, started: Instant, notes: &m
     }
     dev("restart 2")?.good()?.has("Node 2 serves clients.")?;
     see(3, base)?;
+    zwirn("topics --create --topic stalled --replica-assignment 1:3 --config min.insync.replicas=2", "")?.good()?;
+    wait_until(Duration::from_secs(20), "a committed offset", || {
+        zwirn("consumer-groups --group g --reset-offsets --topic stalled --to-earliest --execute", "")?.good()?;
+        zwirn("lag g", "")?.good()?.has("is 0.").map(drop)
+    })?;
     dev("pause 3")?.good()?;
+    // The paused follower holds the high watermark, and the lag counts the records above it.
+    let first = format!("--bootstrap-server localhost:{base}");
+    zwirn(&format!("console-producer --topic stalled --request-required-acks 1 {first}"), "a\nb\n")?.good()?;
+    wait_until(Duration::from_secs(30), "a lag", || {
+        zwirn(&format!("lag g {first}"), "")?.good()?.has("2 of them are not replicated yet").map(drop)
+    })?;
     dev("resume 3")?.good()?;
     see(3, base + 200)?;
     let again = dev(&format!("--port {base}"))?;

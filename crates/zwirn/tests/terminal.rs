@@ -4,10 +4,12 @@
 mod one_node;
 
 use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use one_node::Node;
+use tools::client::{Client, NewTopic};
 
 /// A home directory whose profile `test` names the node.
 struct User {
@@ -114,6 +116,56 @@ fn lag_is_unknown_without_a_commit_or_after_a_deletion() {
     user.expect("lag g --json", "", 2, r#""lag":null,"lag_at_least":0"#);
     user.expect("lag typo", "", 1, "There is no group typo.");
     assert_eq!(user.run_words(&["completions", "names", "bash", "zwirn lag "], ""), (0, "g\n".to_owned()));
+}
+
+#[test]
+fn why_names_the_records_that_an_idle_share_group_has_lost() {
+    let topic = "share.coordinator.state.topic";
+    let user = User::new(
+        "share-loss",
+        &format!("{topic}.replication.factor=1\n{topic}.min.isr=1\n{topic}.num.partitions=1\n"),
+    );
+    user.expect("configs --alter --group s --add-config share.auto.offset.reset=earliest", "", 0, "");
+    user.expect("produce t", "a\nb\n", 0, "");
+    user.expect("console-share-consumer --topic t --group s --max-messages 2", "", 0, "a\nb\n");
+    user.expect("produce t", "c\nd\ne\n", 0, "");
+    let offsets = r#"{"partitions": [{"topic": "t", "partition": 0, "offset": 5}]}"#;
+    user.expect("delete-records --offset-json-file /dev/stdin", offsets, 0, "low_watermark: 5");
+    user.expect("lag s", "", 2, "3 offsets were deleted unread");
+    user.expect("why --group s", "", 0, "removed at least 3 offsets");
+}
+
+#[test]
+fn a_change_whose_response_is_lost_counts_as_doubtful() {
+    fn frame(socket: &mut TcpStream) -> Vec<u8> {
+        let mut size = [0; 4];
+        socket.read_exact(&mut size).unwrap();
+        let mut body = vec![0; u32::from_be_bytes(size) as usize];
+        socket.read_exact(&mut body).unwrap();
+        [&size[..], &body].concat()
+    }
+    let (node, proxy) = (Node::start("lost-response", 1024, ""), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (bootstrap, mut broker) = (format!("{},{}", proxy.local_addr().unwrap(), node.address()), node.connect());
+    std::thread::spawn(move || {
+        let mut socket = proxy.accept().unwrap().0;
+        loop {
+            let request = frame(&mut socket);
+            broker.write_all(&request).unwrap();
+            let response = frame(&mut broker);
+            // This is the key of CreateTopics.
+            if request[4..6] == [0, 19] {
+                return;
+            }
+            socket.write_all(&response).unwrap();
+        }
+    });
+    let mut client = Client::connect(&bootstrap).unwrap();
+    let (assignment, configs) = Default::default();
+    let topic = NewTopic { name: "t".to_owned(), partitions: 1, replication_factor: 1, assignment, configs };
+    for _ in 0..2 {
+        assert!(client.create_topic(&topic).unwrap_err().to_string().contains("already exists"));
+        assert_eq!(client.doubtful_changes, 1);
+    }
 }
 
 #[test]
