@@ -9,7 +9,7 @@ use tools::client::Topics;
 use tools::client::consumer::TopicPartition;
 
 use crate::api::{Result, Session};
-use crate::group_offsets::Group;
+use crate::group_offsets::{Group, load_offsets};
 use crate::load::Survey;
 use crate::offsets;
 use crate::search::ReadError;
@@ -98,6 +98,7 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
     let topics: BTreeSet<&str> = groups.iter().flat_map(|group| &group.topics).map(String::as_str).collect();
     session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics.iter().copied())), false)?;
     let logs = offsets::bounds_and_waiting(session, topics.iter().copied());
+    let later = share_lags(session, groups);
     // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
     let may_have_records =
         |key: &TopicPartition| logs.get(key).is_none_or(|(log, waiting)| !log.is_empty() || *waiting > 0);
@@ -127,6 +128,11 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
             }
             let records = match position {
                 Position::Uncommitted if waiting > 0 => Err("no-commit"),
+                Position::Shared { .. } => records.and_then(|records| {
+                    let position = later.get(&group.name).and_then(|positions| positions.get(key));
+                    let later = position.unwrap_or(&Position::Unavailable).lag(log.as_ref())?;
+                    Ok(later.max(records.saturating_add(waiting)))
+                }),
                 _ => records.map(|records| records.saturating_add(waiting)),
             };
             lag.is_partial |= records.is_err();
@@ -152,6 +158,20 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
         }
     }
     Ok(lags)
+}
+
+/// Asks for the positions of share groups again. The first answer lacks the records that were committed between it and the lookup
+/// of the partitions' ends.
+fn share_lags(session: &mut Session, groups: &[Group]) -> BTreeMap<String, Positions> {
+    let shared = || groups.iter().filter(|group| group.is_share() && !group.positions.is_empty());
+    let nodes = Vec::from_iter(BTreeSet::from_iter(shared().map(|group| group.coordinator)));
+    let found = session.ask_each(&nodes, offsets::TIMEOUT, |client, node| {
+        let own = shared().filter(|group| group.coordinator == node);
+        let mut again = Vec::from_iter(own.map(|group| Group::new(&group.name, "", &group.kind, node)));
+        load_offsets(client, node, &mut again);
+        Some(again)
+    });
+    found.into_values().flatten().map(|group| (group.name, group.positions)).collect()
 }
 
 struct TimestampLookup<'a> {

@@ -205,6 +205,8 @@ pub struct MetadataDelta {
     pub mirrors_changed: bool,
     /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
+    /// The partitions that have had such an election.
+    pub unclean_partitions: BTreeSet<PartitionKey>,
     pub everything: bool,
 }
 
@@ -582,9 +584,12 @@ impl MetadataImage {
             || ReplayError::Unknown { record, what: format!("partition {} of {}", r.partition_id, r.topic_id) };
         let partition = topic.partitions.get_mut(&r.partition_id).ok_or_else(unknown)?;
         partition.merge(r);
-        delta.unclean_elections +=
-            u64::from(r.leader >= 0 && r.leader_recovery_state == leader_recovery_state::RECOVERING);
-        delta.partitions.insert(PartitionKey::new(r.topic_id, r.partition_id));
+        let key = PartitionKey::new(r.topic_id, r.partition_id);
+        if r.leader >= 0 && r.leader_recovery_state == leader_recovery_state::RECOVERING {
+            delta.unclean_elections += 1;
+            delta.unclean_partitions.insert(key);
+        }
+        delta.partitions.insert(key);
         Ok(())
     }
 

@@ -106,8 +106,10 @@ pub struct Partition {
     append_time_ms: i64,
     /// Remote storage has the offsets from the local start to this one. It is `None` until that is known.
     pub(crate) copied_end: Option<Offset>,
-    /// The log has records whose copy in remote storage is missing, damaged or out of reach. The other replicas may have deleted theirs.
+    /// A reassignment must not delete the log, for example because a copy in remote storage is missing, damaged or out of reach.
     pub may_have_last_copy: bool,
+    /// An unclean election may have chosen a leader that lacks committed records of this log. A successful fetch rules that out.
+    pub may_be_ahead_of_leader: bool,
     /// The uncommitted records below this offset may have been acknowledged. They were produced without `acks=all`, or in an
     /// earlier leader epoch.
     early_ack_end: Offset,
@@ -144,6 +146,7 @@ impl Partition {
             key,
             topic,
             local,
+            may_be_ahead_of_leader: log.size_bytes() > 0,
             log,
             high_watermark,
             leader_high_watermark: Offset::NONE,
@@ -308,12 +311,14 @@ impl Partition {
     }
 
     /// Ends the role of a replica that a reassignment has removed. Returns the offset from which its log may have the only
-    /// copy of acknowledged records.
+    /// copy of acknowledged records, unless the whole log has to stay.
     pub fn retire(&mut self, remaining: &[NodeId]) -> Option<Offset> {
         let copied_ends = remaining.iter().filter_map(|id| self.follower_offsets(*id)).map(|offsets| offsets.end);
         let copied_end = copied_ends.fold(self.high_watermark, Offset::max);
         self.role = Role::Idle;
-        (std::mem::replace(&mut self.early_ack_end, Offset::NONE) > copied_end).then_some(copied_end)
+        self.may_have_last_copy |= self.may_be_ahead_of_leader && self.log.size_bytes() > 0;
+        let has_tail = std::mem::replace(&mut self.early_ack_end, Offset::NONE) > copied_end;
+        (has_tail && !self.may_have_last_copy).then_some(copied_end)
     }
 
     fn become_leader(&mut self, now: Now) -> Result<(), StorageError> {
@@ -324,7 +329,7 @@ impl Partition {
         tracing::info!(topic = %self.topic, partition = self.key.partition, epoch = epoch.0, start = start.0, high_watermark = self.high_watermark.0, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
         leader.reset_followers(&self.state, self.local, start, now);
-        self.role = Role::Leader(leader);
+        (self.role, self.may_be_ahead_of_leader) = (Role::Leader(leader), false);
         Ok(())
     }
 
@@ -459,7 +464,7 @@ impl Partition {
         let appended = self.log.append_as_follower(records, epoch_at_fetch, now);
         // The batches before a bad one are in the log, so the high watermark is updated even after
         // an error.
-        self.leader_high_watermark = leader_high_watermark;
+        (self.leader_high_watermark, self.may_be_ahead_of_leader) = (leader_high_watermark, false);
         let moved = self.follow_high_watermark();
         let appended = appended?.is_some();
         let is_new_start =

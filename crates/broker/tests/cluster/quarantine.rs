@@ -127,6 +127,28 @@ fn a_removed_leader_keeps_the_acknowledged_records_that_only_it_has() {
 }
 
 #[test]
+fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_log() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let settings = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &settings);
+    cluster.run(500);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.kill(follower);
+    cluster.run_until("the ISR shrinks", |cluster| cluster.partition(topic, 0).isr == [leader]);
+    assert_eq!(cluster.produce(leader, topic, "only here"), (ErrorCode::None, 0));
+    cluster.paused.insert(leader);
+    cluster.start(follower);
+    cluster.run(60_000);
+    assert_eq!(cluster.produce(follower, topic, "later"), (ErrorCode::None, 0));
+    cluster.reassign(follower, vec![follower]);
+    cluster.resume(leader);
+    cluster.run(5_000);
+    let names = cluster.members[&leader].disk.read_dir(Path::new("/data")).expect("a directory");
+    assert!(format!("{names:?}").contains("-stray"), "{names:?}");
+}
+
+#[test]
 fn each_request_needs_its_own_acl() {
     let settings = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                     super.users=User:node;User:c\nallow.everyone.if.no.acl.found=true\n";

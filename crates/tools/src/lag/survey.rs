@@ -165,6 +165,9 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
     }
     // The ends are read after the offsets, so an active group is never ahead of them.
     let ranges = ranges(&mut client, &states).map_err(text)?;
+    for state in states.iter_mut().filter(|state| state.summary.kind == Some("share") && !state.positions.is_empty()) {
+        state.confirm_share_lags(&mut client, &ranges);
+    }
     let groups = states.into_iter().map(|state| state.into_lag(&client, &ranges)).collect();
     Ok(Survey { groups, omissions })
 }
@@ -225,6 +228,18 @@ impl GroupState {
             self.positions.extend(found.start_offset.map(|offset| (key, Position { offset, share_lag })));
         }
         Ok(())
+    }
+
+    /// Records that were committed after the coordinator's answer and before `ranges` were read count in neither. A second answer has them.
+    fn confirm_share_lags(&mut self, client: &mut Client, ranges: &Ranges) {
+        let (later, _) = client.share_offsets_and_failures(&self.summary.name).unwrap_or_default();
+        for (key, position) in &mut self.positions {
+            let Some(Lag::Known(count)) = &mut position.share_lag else { continue };
+            match later.get(key).and_then(|offset| offset.lag) {
+                Some(lag) => *count = (*count).max(lag - ranges.get(key).map_or(0, |range| range.waiting)),
+                None => drop(self.failed.insert(key.clone())),
+            }
+        }
     }
 
     /// Each type of group has its own request, which answers "not found" for the other types.

@@ -112,6 +112,13 @@ impl Replicas {
                     .raise_min_isr(self.new.config_of(&partition.topic, key.partition, world).0.min_insync_replicas);
             }
         }
+        // A snapshot does not tell which elections it includes.
+        for key in changed.iter().filter(|key| delta.everything || delta.unclean_partitions.contains(key)) {
+            let epoch = world.image.partition(key.topic_id, key.partition).map(|state| state.leader_epoch);
+            if let Some(partition) = self.table.partition_mut(*key) {
+                partition.may_be_ahead_of_leader |= epoch > Some(partition.leader_epoch());
+            }
+        }
         self.apply_partitions(changed, world);
         self.make_logs(world);
     }
@@ -258,8 +265,8 @@ impl Replicas {
         }
     }
 
-    // DIFFERS: A Kafka broker deletes a reassigned log with the `acks=1` records that no other replica has fetched. Here they go to
-    // the quarantine first.
+    // DIFFERS: A Kafka broker deletes a reassigned log with the records that no other replica has. Here `acks=1` records go to the
+    // quarantine first, and a log that has missed an unclean election becomes a stray.
     fn retire_replica(&mut self, key: PartitionKey, remaining: &[NodeId], world: &World<'_>) {
         if let Some(offset) = self.table.partition_mut(key).and_then(|partition| partition.retire(remaining)) {
             self.truncate(key, Truncation::Retire(offset), world);
