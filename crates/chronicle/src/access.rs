@@ -139,6 +139,7 @@ impl<'a> Viewer<'a> {
             RangeDamaged { topic, .. } | RangeRepaired { topic, .. } => self.may_see(topic),
             RangeUnrepaired { topic, .. } | SegmentUnreadable { topic, .. } => self.may_see(topic),
             RecordsLost { topic, .. } | RecordsInDoubt { topic, .. } => self.may_see(topic),
+            OldLogKept { topic, .. } => self.may_see(topic),
             ReplicaOffline { topic, error, .. } => self.may_see(topic) && self.hide_partition_names(error),
             UnderMinIsr { topic, min_isr, .. } => {
                 self.may_see(topic) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])

@@ -19,6 +19,7 @@ impl EventKind {
             | EventKind::SegmentUnreadable { topic, partition, .. }
             | EventKind::ReplicasDiffer { topic, partition, .. }
             | EventKind::ReplicaDamaged { topic, partition, .. }
+            | EventKind::OldLogKept { topic, partition }
             | EventKind::ReplicaOffline { topic, partition, .. } => Some((topic, *partition)),
             _ => None,
         }
@@ -65,6 +66,10 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
                  docs/repair.md.",
                 sanitize(problem.trim_end_matches('.'))
             ),
+        ),
+        EventKind::OldLogKept { .. } => (
+            format!("broker {node} keeps its old log of "),
+            " in a -stray directory, because it may have records that the new replicas lack.".to_owned(),
         ),
         EventKind::ReplicaOffline { error, .. } => (
             format!("broker {node}'s replica of "),

@@ -331,6 +331,8 @@ events! {
     ReplicaDamaged = 27 { topic: String, partition: i32, problem: String }
     /// The broker's replica is offline until the operator fixes the file that `error` names.
     ReplicaOffline = 28 { topic: String, partition: i32, error: String }
+    /// The partition has moved to other brokers, and the broker has renamed its log to `-stray`.
+    OldLogKept = 232 { topic: String, partition: i32 }
 
     /// The active controller moved leaderships and ISR memberships away from a sick broker. `symptom` is `unreachable`,
     /// `disk`, or `link` for a broken link to the broker `peer`.

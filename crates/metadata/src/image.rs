@@ -205,8 +205,8 @@ pub struct MetadataDelta {
     pub mirrors_changed: bool,
     /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
-    /// The partitions that have had such an election.
-    pub unclean_partitions: BTreeSet<PartitionKey>,
+    /// The partitions with an unclean election, or with an election after a time without a leader. Their leaders may lack committed records.
+    pub doubtful_elections: BTreeSet<PartitionKey>,
     pub everything: bool,
 }
 
@@ -583,12 +583,18 @@ impl MetadataImage {
         let unknown =
             || ReplayError::Unknown { record, what: format!("partition {} of {}", r.partition_id, r.topic_id) };
         let partition = topic.partitions.get_mut(&r.partition_id).ok_or_else(unknown)?;
-        partition.merge(r);
         let key = PartitionKey::new(r.topic_id, r.partition_id);
-        if r.leader >= 0 && r.leader_recovery_state == leader_recovery_state::RECOVERING {
-            delta.unclean_elections += 1;
-            delta.unclean_partitions.insert(key);
+        if r.leader >= 0 {
+            // A record does not repeat the recovery state of a partition that is still recovering.
+            let stays_recovering = r.leader_recovery_state < 0 && partition.is_recovering;
+            let is_unclean = r.leader_recovery_state == leader_recovery_state::RECOVERING
+                || (stays_recovering
+                    && partition.is_outsider(NodeId(r.leader))
+                    && !partition.has_forgotten_leadership());
+            delta.unclean_elections += u64::from(is_unclean);
+            delta.doubtful_elections.extend((is_unclean || !partition.has_leader()).then_some(key));
         }
+        partition.merge(r);
         delta.partitions.insert(key);
         Ok(())
     }
@@ -675,6 +681,11 @@ impl MetadataImage {
 }
 
 impl Partition {
+    /// Whether only an unclean election can make this replica the leader.
+    pub fn is_outsider(&self, replica: NodeId) -> bool {
+        !self.isr.contains(&replica) && !self.elr.contains(&replica)
+    }
+
     /// Applies a change, like `PartitionRegistration.merge`. Every change bumps the partition epoch. A change that
     /// names a leader also bumps the leader epoch, even if the leader stays the same.
     pub fn merge(&mut self, r: &PartitionChangeRecord) {

@@ -108,7 +108,7 @@ pub struct Partition {
     pub(crate) copied_end: Option<Offset>,
     /// A reassignment must not delete the log, for example because a copy in remote storage is missing, damaged or out of reach.
     pub may_have_last_copy: bool,
-    /// An unclean election may have chosen a leader that lacks committed records of this log. A successful fetch rules that out.
+    /// An election may have chosen a leader that lacks committed records of this log. A successful fetch rules that out.
     pub may_be_ahead_of_leader: bool,
     /// The uncommitted records below this offset may have been acknowledged. They were produced without `acks=all`, or in an
     /// earlier leader epoch.

@@ -272,6 +272,6 @@ fn partition_change(
         replicas_before: NodeId::to_wire(&before.replicas),
         replicas: NodeId::to_wire(&now.replicas),
         eligible: if before.leader == now.leader { Vec::new() } else { NodeId::to_wire(&eligible) },
-        unclean: now.is_recovering && now.has_leader() && (!before.is_recovering || before.has_forgotten_leadership()),
+        unclean: now.is_recovering && now.has_leader() && (!before.is_recovering || before.is_outsider(now.leader)),
     })
 }

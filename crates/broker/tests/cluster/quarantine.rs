@@ -106,7 +106,8 @@ fn reassign_beside_stalled_follower(moves: &[&[usize]]) -> (Vec<(i64, i64)>, i64
         cluster.run_until("the move ends", |cluster| cluster.partition(topic, 0).replicas == replicas);
         cluster.run(200);
     }
-    assert!(!cluster.members[&leader].disk.exists(Path::new("/data/t-0")));
+    let names = format!("{:?}", cluster.members[&leader].disk.read_dir(Path::new("/data")));
+    assert!(names.contains("-delete") && !names.contains("-stray"), "{names}");
     let entries = ids.map(|id| storage::quarantine::list(&cluster.members[&id].disk, Path::new("/data")));
     let entries = entries.into_iter().flat_map(|list| list.expect("a directory"));
     let offsets = entries.map(|entry| (entry.summary.first_offset.0, entry.summary.last_offset.0)).collect();
@@ -146,6 +147,8 @@ fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_log() {
     cluster.run(5_000);
     let names = cluster.members[&leader].disk.read_dir(Path::new("/data")).expect("a directory");
     assert!(format!("{names:?}").contains("-stray"), "{names:?}");
+    let events = cluster.node(leader).expect("it runs").recording().events;
+    assert!(events.iter().any(|event| matches!(event.kind, chronicle::EventKind::OldLogKept { .. })));
 }
 
 #[test]

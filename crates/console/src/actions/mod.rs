@@ -193,7 +193,9 @@ fn check_results(
         };
         let error = ActionError::from(error);
         status.get_or_insert(error.0);
-        failures.extend((failures.len() < NAMED_MAX).then(|| format!("{topic}-{partition}: {}", error.1)));
+        failures.extend(
+            (failures.len() < NAMED_MAX).then(|| format!("{topic}-{partition}: {}", error.1.trim_end_matches('.'))),
+        );
     }
     failures.extend((changed > 0).then(|| format!("the change succeeded for {}", counted(changed, "other partition"))));
     status.map_or(Ok(()), |status| Err(ActionError(status, failures.join("; "))))

@@ -234,9 +234,9 @@ impl GroupState {
     fn confirm_share_lags(&mut self, client: &mut Client, ranges: &Ranges) {
         let (later, _) = client.share_offsets_and_failures(&self.summary.name).unwrap_or_default();
         for (key, position) in &mut self.positions {
-            let Some(Lag::Known(count)) = &mut position.share_lag else { continue };
+            let (Some(Lag::Known(count)), Some(range)) = (&mut position.share_lag, ranges.get(key)) else { continue };
             match later.get(key).and_then(|offset| offset.lag) {
-                Some(lag) => *count = (*count).max(lag - ranges.get(key).map_or(0, |range| range.waiting)),
+                Some(lag) => *count = (*count).max((lag - range.waiting).min(range.end - range.start)),
                 None => drop(self.failed.insert(key.clone())),
             }
         }

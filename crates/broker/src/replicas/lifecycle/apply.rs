@@ -113,7 +113,7 @@ impl Replicas {
             }
         }
         // A snapshot does not tell which elections it includes.
-        for key in changed.iter().filter(|key| delta.everything || delta.unclean_partitions.contains(key)) {
+        for key in changed.iter().filter(|key| delta.everything || delta.doubtful_elections.contains(key)) {
             let epoch = world.image.partition(key.topic_id, key.partition).map(|state| state.leader_epoch);
             if let Some(partition) = self.table.partition_mut(*key) {
                 partition.may_be_ahead_of_leader |= epoch > Some(partition.leader_epoch());

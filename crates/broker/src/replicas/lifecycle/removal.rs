@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use chronicle::EventKind;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset};
 use storage::disposal::{self, Deletion};
@@ -9,7 +10,7 @@ use storage::{Log, StorageError, StrayKind, StrayLog};
 
 use super::LifecycleContext;
 use super::new_replicas::NewReplicas;
-use crate::replicas::{World, random_uuid};
+use crate::replicas::{Outcome, World, random_uuid};
 
 /// Renames the log's directory now, and removes it after the delay.
 pub(in crate::replicas) fn delete_log(
@@ -48,6 +49,9 @@ pub(in crate::replicas) fn set_log_aside(
         let topic_id = log.topic_id().unwrap_or(Uuid::ZERO);
         let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(LeaderEpoch::NONE), log.size_bytes());
         let is_blank = log.end_offset() == Offset::ZERO;
+        if kind == StrayKind::Outdated && bytes > 0 {
+            cx.outcomes.push(Outcome::Event(EventKind::OldLogKept { topic: topic.clone(), partition }));
+        }
         new_replicas.note_stray(
             StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind },
             cx.dirs.disk(),

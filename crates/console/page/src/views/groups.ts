@@ -126,7 +126,8 @@ function groupDetails(group: Group, sorting: Sorting): Child {
   const owner = (row: PartitionRow): Child =>
     (!row.owner ? h("span", { class: "quiet" }, "none") : row.owner_count > 1 ? count(row.owner_count, "member") : clients.get(row.owner) ?? row.owner);
   const partition = (row: PartitionRow): Child => {
-    const deleted = Math.max(0, (row.lag ?? 0) - row.waiting - ((row.end ?? 0) - (row.start ?? 0)));
+    const [start, end] = [row.start ?? 0, row.end ?? 0];
+    const deleted = (row.committed ?? start) < start ? Math.max(0, (row.lag ?? 0) - row.waiting - (end - start)) : 0;
     const isWaiting = row.waiting > 0 && row.waiting === row.lag;
     const reason = row.unknown ? UNKNOWN_LAG[row.unknown] : deleted ? `${number(deleted)} deleted unread` : isWaiting && "not replicated yet";
     return [link(["topic", row.topic], `${row.topic}-${row.partition}`), reason && h("small", { class: "reason" }, reason)];
