@@ -123,9 +123,28 @@ fn second_terminal(env: &Env, dir: &Path, base: u16, started: Instant, notes: &m
     })?;
     dev("resume 3")?.good()?;
     see(3, base + 200)?;
+    lag_after_unclean_election(&zwirn)?;
     let again = dev(&format!("--port {base}"))?;
     expect(again.code != Some(0), || again.complaint("a second cluster on the same ports should be refused"))?;
     dev("stop")?.good()?;
     notes.push("status, kill, restart, pause, resume, stop".to_owned());
     Ok(())
+}
+
+/// New records reuse the offsets that a group has committed, so the end minus the commit is 0 although they are unread.
+fn lag_after_unclean_election(zwirn: &dyn Fn(&str, &str) -> Result<Output, String>) -> Result<(), String> {
+    let run = |line: &str, input: &str| zwirn(line, input)?.good().map(drop);
+    let see = |line: &str, text: &str| {
+        wait_until(Duration::from_secs(60), text, || zwirn(line, "")?.has(text).map(drop)).map(drop)
+    };
+    let settings = "--config min.insync.replicas=1 --config unclean.leader.election.enable=true";
+    run(&format!("topics --create --topic rewound --replica-assignment 2:3 {settings}"), "")?;
+    run("dev kill 3", "")?;
+    run("produce rewound", "a\nb\n")?;
+    run("console-consumer --topic rewound --group r --from-beginning --max-messages 2", "")?;
+    run("dev kill 2", "")?;
+    run("dev restart 3", "")?;
+    see("topics --describe --topic rewound", "Leader: 3")?;
+    run("produce rewound", "c\nd\n")?;
+    see("lag r", "the log has lost the records before the committed offset")
 }

@@ -230,7 +230,7 @@ fn remedy(absence: Absence, brokers: &[i32]) -> Option<String> {
             format!("to proceed: repair the offline replicas of {brokers}; {why} names the fault")
         }
         Absence::Copying => format!(
-            "to proceed: wait until the copy is complete; {brokers} {are} up and still copying. If it makes no progress, ask {why}"
+            "to proceed: wait until the copy is complete; {brokers} {are} registered and not in sync yet. If it makes no progress, ask {why}"
         ),
     })
 }
@@ -262,7 +262,11 @@ mod tests {
         assert_eq!((verdict.may_stop, verdict.under_min_isr.len()), (false, 1));
         assert!(verdict.lines[2].contains("broker 3 back"), "{:?}", verdict.lines);
         let mut state = ClusterState { live_brokers: three.to_vec(), ..with(vec![hosted(&[1, 2], &three, 2)], &three) };
-        assert!(judge(&state).lines[2].contains("broker 3 is up and still copying"), "{:?}", judge(&state).lines);
+        assert!(
+            judge(&state).lines[2].contains("broker 3 is registered and not in sync yet"),
+            "{:?}",
+            judge(&state).lines
+        );
         state.offline_replicas.insert(("t".to_owned(), 0, 3));
         assert!(
             judge(&state).lines[2].contains("repair the offline replicas of broker 3"),

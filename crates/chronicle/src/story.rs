@@ -384,7 +384,7 @@ impl Explainer<'_> {
             id => format!(" instead of broker {id}{why}"),
         };
         if *unclean {
-            after += "; this was an unclean election, and the records that the new leader had not copied are lost";
+            after += "; this was an unclean election, so any records that the new leader lacks are lost";
         } else if !eligible.is_empty() {
             after += &format!("; {} could also have been elected", broker_list(eligible));
         }

@@ -11,7 +11,7 @@ use protocol::messages::{
     OffsetFetchRequest, StreamsGroupDescribeRequest,
 };
 use protocol::wire::Str;
-use tools::client::groups::{assigned_topics, lacks_assignments, subscribed_topics};
+use tools::client::groups::{Committed, assigned_topics, lacks_assignments, subscribed_topics};
 use tools::client::{Client, Target};
 
 use crate::lag::{Position, Positions};
@@ -139,7 +139,7 @@ fn commits(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Positio
         let partitions = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)));
         let positions = partitions.map(|(topic, p)| {
             let position = match (p.error_code, p.committed_offset) {
-                (0, offset @ 0..) => Position::Committed(offset),
+                (0, offset @ 0..) => Position::Committed(Committed { offset, leader_epoch: p.committed_leader_epoch }),
                 (0, _) => Position::Uncommitted,
                 _ => Position::Unavailable,
             };

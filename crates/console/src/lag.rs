@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
 use protocol::wire::Uuid;
-use tools::client::Topics;
 use tools::client::consumer::TopicPartition;
+use tools::client::groups::Committed;
+use tools::client::{CommitCheck, Topics};
 
 use crate::api::{Result, Session};
 use crate::group_offsets::{Group, load_offsets};
@@ -28,7 +29,7 @@ pub type TimestampCache = BTreeMap<(Uuid, i32, i64), i64>;
 
 #[derive(Clone, Copy)]
 pub enum Position {
-    Committed(i64),
+    Committed(Committed),
     /// A share group may have finished records above its start offset, so its coordinator computes the lag.
     Shared {
         start_offset: i64,
@@ -43,7 +44,9 @@ pub enum Position {
 impl Position {
     pub fn offset(self) -> Option<i64> {
         match self {
-            Position::Committed(offset) | Position::Shared { start_offset: offset, .. } => Some(offset),
+            Position::Committed(Committed { offset, .. }) | Position::Shared { start_offset: offset, .. } => {
+                Some(offset)
+            }
             Position::Uncommitted | Position::Unavailable => None,
         }
     }
@@ -53,8 +56,8 @@ impl Position {
         match (self, log) {
             (Position::Unavailable | Position::Shared { lag: None, .. }, _) | (_, None) => Err("unavailable"),
             (Position::Shared { lag: Some(lag), .. }, _) => Ok(lag),
-            (Position::Committed(offset), Some(log)) if offset > log.end => Err("beyond-end"),
-            (Position::Committed(offset), Some(log)) => Ok(log.end - offset),
+            (Position::Committed(commit), Some(log)) if commit.offset > log.end => Err("beyond-end"),
+            (Position::Committed(commit), Some(log)) => Ok(log.end - commit.offset),
             (Position::Uncommitted, Some(log)) if log.is_empty() => Ok(0),
             (Position::Uncommitted, _) => Err("no-commit"),
         }
@@ -99,6 +102,7 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
     session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics.iter().copied())), false)?;
     let logs = offsets::bounds_and_waiting(session, topics.iter().copied());
     let later = share_lags(session, groups);
+    let truncated = doubtful_commits(session, groups, |key| logs.contains_key(key));
     // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
     let may_have_records =
         |key: &TopicPartition| logs.get(key).is_none_or(|(log, waiting)| !log.is_empty() || *waiting > 0);
@@ -127,6 +131,7 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
                 behind.extend((!unread.is_empty()).then_some((-records, key, unread)));
             }
             let records = match position {
+                _ if records.is_ok() && truncated.contains_key(&(index, key)) => Err(truncated[&(index, key)]),
                 Position::Uncommitted if waiting > 0 => Err("no-commit"),
                 Position::Shared { .. } => records.and_then(|records| {
                     let position = later.get(&group.name).and_then(|positions| positions.get(key));
@@ -158,6 +163,28 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
         }
     }
     Ok(lags)
+}
+
+/// Returns the reasons why commits give no lag, by the group's index and the partition.
+fn doubtful_commits<'a>(
+    session: &mut Session,
+    groups: &'a [Group],
+    is_online: impl Fn(&TopicPartition) -> bool,
+) -> BTreeMap<(usize, &'a TopicPartition), &'static str> {
+    let positions =
+        groups.iter().enumerate().flat_map(|(index, group)| group.positions.iter().map(move |one| (index, one)));
+    let commits = positions.filter_map(|(index, (key, position))| match position {
+        Position::Committed(commit) if is_online(key) => Some((index, key, *commit)),
+        _ => None,
+    });
+    let check = CommitCheck::new(&session.client.metadata, commits.clone().map(|(_, key, commit)| (key, commit)));
+    let ends = session.ask_each(&check.leaders(), offsets::TIMEOUT, |client, node| check.ask(client, node));
+    let ends = ends.into_values().flatten().collect();
+    let reason = |(index, key, commit)| match check.is_truncated(&ends, key, commit) {
+        Some(is_truncated) => is_truncated.then_some(((index, key), "truncated")),
+        None => Some(((index, key), "unavailable")),
+    };
+    commits.filter_map(reason).collect()
 }
 
 /// Asks for the positions of share groups again. The first answer lacks the records that were committed between it and the lookup
@@ -238,11 +265,14 @@ mod tests {
     #[test]
     fn a_lag_is_zero_only_if_the_position_and_the_log_are_known() {
         let shared = Position::Shared { start_offset: 5, lag: Some(0) };
-        for position in [Position::Committed(9), shared, Position::Uncommitted] {
+        for position in [Position::Committed(9.into()), shared, Position::Uncommitted] {
             assert_eq!(position.lag(None), Err("unavailable"));
         }
         assert_eq!(Position::Unavailable.lag(Some(&(0..0))), Err("unavailable"));
         assert_eq!([3..9, 9..9].map(|log| Position::Uncommitted.lag(Some(&log))), [Err("no-commit"), Ok(0)]);
-        assert_eq!([4, 9, 10].map(|at| Position::Committed(at).lag(Some(&(3..9)))), [Ok(5), Ok(0), Err("beyond-end")]);
+        assert_eq!(
+            [4i64, 9, 10].map(|at| Position::Committed(at.into()).lag(Some(&(3..9)))),
+            [Ok(5), Ok(0), Err("beyond-end")]
+        );
     }
 }

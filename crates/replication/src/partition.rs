@@ -225,6 +225,11 @@ impl Partition {
         matches!(self.role, Role::Leader(_))
     }
 
+    /// Whether the partition has a leader, and this replica is in its ISR.
+    pub fn is_in_sync(&self) -> bool {
+        self.state.leader.is_some() && self.state.isr.contains(&self.local)
+    }
+
     pub fn leader(&self) -> Option<NodeId> {
         self.state.leader
     }

@@ -1,4 +1,4 @@
-//! The end offsets of partitions that have no replica on this broker. The lag metrics of the groups that it coordinates
+//! The end offsets of partitions that have no in-sync replica on this broker. The lag metrics of the groups that it coordinates
 //! need them. The broker polls the leaders only while the metrics are being scraped or the web page's lag
 //! history is being sampled.
 
@@ -24,6 +24,8 @@ const WATCHED_MS: i64 = 90_000;
 const PERIOD_MS: i64 = 5_000;
 /// No more partitions than this are tracked. More series would also burden Prometheus.
 const PARTITIONS_MAX: usize = 10_000;
+/// An end offset is unknown once this many polls have begun without an answer.
+const SILENT_POLLS_MAX: u8 = 3;
 const CONSUMER: i32 = -1;
 /// It marks a ListOffsets request that a coordinator sends with the rights of a node. In each topic of the response it has the
 /// topic's id, because a leader with stale metadata may mean a deleted topic of that name.
@@ -34,7 +36,8 @@ pub(crate) const COORDINATOR_TAG: u32 = chronicle::TAG + 21;
 pub(super) struct RemoteOffsets {
     watched_until_ms: i64,
     due_ms: i64,
-    ends: BTreeMap<PartitionKey, Offset>,
+    /// Each offset has the number of polls since its leader reported it.
+    ends: BTreeMap<PartitionKey, (Offset, u8)>,
 }
 
 impl RemoteOffsets {
@@ -50,7 +53,7 @@ impl Coordinators {
     }
 
     pub fn remote_end_offset(&self, key: PartitionKey) -> Option<Offset> {
-        self.remote_offsets.ends.get(&key).copied()
+        self.remote_offsets.ends.get(&key).map(|(end, _)| *end)
     }
 
     pub(super) fn poll_remote_offsets(&mut self, replicas: &Replicas, world: &World<'_>) {
@@ -66,7 +69,10 @@ impl Coordinators {
                 break;
             }
         }
-        self.remote_offsets.ends.retain(|key, _| remote.contains(key));
+        self.remote_offsets.ends.retain(|key, (_, polls)| {
+            *polls += 1;
+            *polls < SILENT_POLLS_MAX && remote.contains(key)
+        });
         let led = remote
             .into_iter()
             .filter_map(|key| Some((world.image.partition(key.topic_id, key.partition)?.leader, key)));
@@ -79,7 +85,7 @@ impl Coordinators {
         let ends = end_offsets_in(Some((version, body)), world).into_iter();
         self.remote_offsets
             .ends
-            .extend(ends.filter_map(|(key, end)| Some((key, end.offset.ok().filter(|end| end.is_known())?))));
+            .extend(ends.filter_map(|(key, end)| Some((key, (end.offset.ok().filter(|end| end.is_known())?, 0)))));
     }
 }
 

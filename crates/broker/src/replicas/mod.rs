@@ -460,9 +460,11 @@ impl Replicas {
         at.min(self.isr.next_retry_ms(&self.table))
     }
 
-    /// Returns the high watermark of a local replica.
+    /// Returns the high watermark of a local replica that is in sync with a leader. Any other replica's can be far too low.
     pub fn end_of(&self, key: PartitionKey) -> Option<Offset> {
-        self.table.get(key).map(|replica| replica.partition.high_watermark())
+        self.table
+            .get(key)
+            .and_then(|replica| replica.partition.is_in_sync().then(|| replica.partition.high_watermark()))
     }
 
     pub fn set_peer_health(&mut self, peers: PeerHealth) {

@@ -105,3 +105,34 @@ fn a_follower_rejoins_a_short_isr_under_load_despite_a_throttle_or_long_fetches(
         });
     }
 }
+
+#[test]
+fn the_lag_metrics_use_no_end_offset_of_an_unfinished_copy_or_a_lost_leader() {
+    use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let offsets = cluster.create_topic(1, "__consumer_offsets", 1, 1);
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("follower.replication.throttled.replicas", "*")]);
+    cluster.run(500);
+    let coordinator = cluster.leader(offsets);
+    let leader = coordinator % 3 + 1;
+    cluster.reassign(1, vec![leader]);
+    cluster.run(1_000);
+    assert_eq!(cluster.alter_broker(1, "", "follower.replication.throttled.rate", Some("1")).0, ErrorCode::None);
+    (0..4).for_each(|offset| assert_eq!(cluster.produce(leader, topic, &"x".repeat(900_000)).1, offset));
+    let partitions = vec![OffsetCommitRequestPartition::default()];
+    let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }];
+    let commit = OffsetCommitRequest { group_id: "g".into(), topics, ..Default::default() };
+    cluster.ask(coordinator, ApiKey::OffsetCommit, 8, &commit);
+    let end_after = |cluster: &mut Cluster, ms| {
+        let now = cluster.now;
+        cluster.node(coordinator).expect("it runs").watch_lag(now);
+        cluster.run(ms);
+        cluster.node(coordinator).expect("it runs").group_status()[0].topics[0].partitions[0].2
+    };
+    cluster.reassign(1, vec![leader, coordinator]);
+    assert_eq!(end_after(&mut cluster, 6_000), Some(4));
+    assert_eq!(cluster.partition(topic, 0).isr, [leader]);
+    cluster.kill(leader);
+    assert_eq!(end_after(&mut cluster, 16_000), None);
+}

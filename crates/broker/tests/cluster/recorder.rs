@@ -155,7 +155,7 @@ fn an_election_that_loses_records_is_reported_as_such() {
     cluster.run(500);
     cluster.expect_told(
         &topic("t"),
-        &["t-0 has no leader", &format!("broker {second} leads t-0"), "had not copied are lost"],
+        &["t-0 has no leader", &format!("broker {second} leads t-0"), "the new leader lacks are lost"],
     );
 }
 

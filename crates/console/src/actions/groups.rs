@@ -102,7 +102,7 @@ fn describe_reset(action: &mut Action<'_>, position: Option<Position>, new: i64,
     // A share group's stored start offset can lie before records that it has finished.
     let (position, may_repeat) = match position {
         Some(Position::Shared { start_offset, lag: Some(0) }) => {
-            (Some(Position::Committed(end.max(start_offset))), false)
+            (Some(Position::Committed(end.max(start_offset).into())), false)
         }
         Some(Position::Shared { start_offset, lag }) => (position, new < end && lag != Some(end - start_offset)),
         position => (position, false),

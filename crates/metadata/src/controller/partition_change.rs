@@ -289,14 +289,9 @@ impl<'a> PartitionChange<'a> {
         if let Some(online) = eligible().min_by_key(rank) {
             return (online, false);
         }
-        // The last ISR member may have lost records that an absent replica has.
-        let is_risky = || self.is_isr_suspect() && self.is_any_absent();
+        // A suspect last ISR member may have lost committed records.
         self.unclean_candidate()
-            .map_or((NO_LEADER, false), |replica| (replica, !self.isr.contains(&replica) || is_risky()))
-    }
-
-    fn is_any_absent(&self) -> bool {
-        self.replicas.iter().any(|r| self.image.brokers.contains_key(r) && !self.is_acceptable(*r))
+            .map_or((NO_LEADER, false), |replica| (replica, !self.isr.contains(&replica) || self.is_isr_suspect()))
     }
 
     fn is_eligible(&self, replica: NodeId) -> bool {
@@ -335,7 +330,7 @@ impl<'a> PartitionChange<'a> {
         let candidates = Candidates {
             available: self.replicas.iter().copied().filter(|r| self.is_acceptable(*r)).collect(),
             damaged: self.replicas.iter().copied().filter(|r| self.is_damaged(*r)).collect(),
-            is_any_absent: self.is_any_absent(),
+            is_any_absent: self.replicas.iter().any(|r| self.image.brokers.contains_key(r) && !self.is_acceptable(*r)),
             last_leader: last_leader.filter(|last| self.replaced != Some(*last)),
         };
         let key = PartitionKey::new(self.topic, self.number);

@@ -117,6 +117,7 @@ fn the_most_complete_log_leads_after_an_unclean_shutdown() {
             let winner = if follower_wins { follower } else { leader };
             assert_eq!(cluster.report(follower, follower_end), winner, "{has_elr} {follower_end:?}");
             assert_eq!(cluster.partition("t").isr, [winner]);
+            assert!(cluster.partition("t").is_recovering, "the election counts as unclean");
         }
     }
 }

@@ -203,7 +203,7 @@ pub const BEANS: &[Bean] = beans! {
     "controller" "KafkaController" "ActiveBrokerCount" Gauge "Registered brokers that are not fenced." |f, out| out.maybe(f.cluster.map(|c| c.active_brokers));
     "controller" "KafkaController" "FencedBrokerCount" Gauge "Registered brokers that are fenced." |f, out| out.maybe(f.cluster.map(|c| c.fenced_brokers));
     "controller" "KafkaController" "LastAppliedRecordOffset" Gauge "Last offset of the metadata log that this controller has applied." |f, out| out.maybe(f.cluster.map(|_| f.node.metadata_offset));
-    "controller" "ControllerStats" "UncleanLeaderElectionsPerSec" Meter "Leaders elected from outside the ISR." |f, out| out.maybe(f.cluster.map(|c| c.unclean_elections));
+    "controller" "ControllerStats" "UncleanLeaderElectionsPerSec" Meter "Elections of leaders that may lack committed records." |f, out| out.maybe(f.cluster.map(|c| c.unclean_elections));
     "server" "raft-metrics" "current-leader" Sensor "Leader of the metadata quorum, -1 if unknown." |f, out| out.one(f.node.quorum.leader.unwrap_or(-1));
     "server" "raft-metrics" "current-epoch" Sensor "Epoch of the metadata quorum." |f, out| out.one(f.node.quorum.epoch);
     "server" "raft-metrics" "current-vote" Sensor "The candidate that this node voted for in this epoch, -1 if none." |f, out| out.one(f.node.quorum.vote.unwrap_or(-1));

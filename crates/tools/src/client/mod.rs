@@ -6,6 +6,7 @@
 pub mod acls;
 mod admin;
 mod admin_more;
+mod commit_check;
 mod connection;
 pub mod consumer;
 mod coordinator_lists;
@@ -54,6 +55,7 @@ pub use admin::{
 pub use admin_more::{
     ConfigDescription, Election, ElectionResult, FeatureLevels, FeatureUpdate, LogDir, Resource, Upgrade,
 };
+pub use commit_check::CommitCheck;
 pub use connection::{
     ANSWER_BYTES_MAX, Address, Answer, Connection, HTTP_RESPONSE, Reservation, ResponseMeter, Versions, read_frame,
 };

@@ -6,13 +6,16 @@ use std::time::Duration;
 use protocol::error::ErrorCode;
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
-use crate::client::groups::{GroupDescription, OFFSETS_TOPIC, lacks_assignments};
+use crate::client::groups::{Committed, GroupDescription, OFFSETS_TOPIC, lacks_assignments};
 use crate::client::visibility::Visibility;
-use crate::client::{Client, ClientError, OffsetQuery, Topics};
+use crate::client::{Client, ClientError, CommitCheck, OffsetQuery, Topics};
 use crate::props::Props;
 
 /// A person waits for the answer, and "unknown" is one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+const COORDINATOR_ERROR: &str = "the coordinator reports an error";
+const NO_OFFSETS: &str = "the leader reports no offsets";
 
 pub struct Survey {
     pub groups: Vec<GroupLag>,
@@ -121,8 +124,9 @@ struct GroupState {
     summary: GroupLag,
     topics: BTreeSet<String>,
     positions: BTreeMap<TopicPartition, Position>,
-    /// The coordinator has reported an error for these partitions.
-    failed: BTreeSet<TopicPartition>,
+    commits: BTreeMap<TopicPartition, Committed>,
+    /// The reasons why the lag of these partitions is unknown.
+    failed: BTreeMap<TopicPartition, &'static str>,
     clients: BTreeMap<TopicPartition, Vec<String>>,
 }
 
@@ -168,8 +172,25 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
     for state in states.iter_mut().filter(|state| state.summary.kind == Some("share") && !state.positions.is_empty()) {
         state.confirm_share_lags(&mut client, &ranges);
     }
+    check_commits(&mut client, &mut states, &ranges);
     let groups = states.into_iter().map(|state| state.into_lag(&client, &ranges)).collect();
     Ok(Survey { groups, omissions })
+}
+
+fn check_commits(client: &mut Client, states: &mut [GroupState], ranges: &Ranges) {
+    let commits = states.iter().flat_map(|state| &state.commits).filter(|(key, _)| ranges.contains_key(*key));
+    let check = CommitCheck::new(&client.metadata, commits.map(|(key, commit)| (key, *commit)));
+    let ends = check.leaders().into_iter().filter_map(|leader| check.ask(client, leader)).flatten().collect();
+    for state in states {
+        for (key, commit) in &state.commits {
+            let reason = match check.is_truncated(&ends, key, *commit) {
+                Some(false) => continue,
+                Some(true) => "the log has lost the records before the committed offset",
+                None => NO_OFFSETS,
+            };
+            state.failed.insert(key.clone(), reason);
+        }
+    }
 }
 
 fn is_not_found(error: &ClientError) -> bool {
@@ -212,7 +233,8 @@ impl GroupState {
         } else {
             for (key, committed) in client.committed(&name, None)? {
                 self.topics.insert(key.0.clone());
-                self.positions.insert(key, Position { offset: committed.offset, share_lag: None });
+                self.positions.insert(key.clone(), Position { offset: committed.offset, share_lag: None });
+                self.commits.insert(key, committed);
             }
         }
         described
@@ -221,7 +243,7 @@ impl GroupState {
     fn read_share_offsets(&mut self, client: &mut Client, group: &str) -> Result<(), ClientError> {
         let (offsets, failed) = client.share_offsets_and_failures(group)?;
         self.topics.extend(failed.iter().map(|(topic, _)| topic.clone()));
-        self.failed.extend(failed);
+        self.failed.extend(failed.into_iter().map(|key| (key, COORDINATOR_ERROR)));
         for (key, found) in offsets {
             self.topics.insert(key.0.clone());
             let share_lag = Some(found.lag.map_or(Lag::Unknown("the coordinator reports no lag"), Lag::Known));
@@ -237,7 +259,7 @@ impl GroupState {
             let (Some(Lag::Known(count)), Some(range)) = (&mut position.share_lag, ranges.get(key)) else { continue };
             match later.get(key).and_then(|offset| offset.lag) {
                 Some(lag) => *count = (*count).max((lag - range.waiting).min(range.end - range.start)),
-                None => drop(self.failed.insert(key.clone())),
+                None => drop(self.failed.insert(key.clone(), COORDINATOR_ERROR)),
             }
         }
     }
@@ -318,7 +340,7 @@ impl GroupState {
                 let key = (topic.clone(), partition);
                 let (position, range) = (self.positions.get(&key).copied(), ranges.get(&key).copied());
                 let has_leader = client.metadata.leader(&topic, partition).is_some();
-                let why = if has_leader { "the leader reports no offsets" } else { "the partition is offline" };
+                let why = if has_leader { NO_OFFSETS } else { "the partition is offline" };
                 self.summary.partitions.push(PartitionLag {
                     topic: topic.clone(),
                     partition: Some(partition),
@@ -326,8 +348,8 @@ impl GroupState {
                     start: range.map(|range| range.start),
                     end: range.map(|range| range.end),
                     waiting: range.map_or(0, |range| range.waiting),
-                    lag: match range {
-                        Some(_) if self.failed.contains(&key) => Lag::Unknown("the coordinator reports an error"),
+                    lag: match (range, self.failed.get(&key)) {
+                        (Some(_), Some(reason)) => Lag::Unknown(reason),
                         _ => Lag::of(position, range.ok_or(why)),
                     },
                     clients: self.clients.remove(&key).unwrap_or_default(),

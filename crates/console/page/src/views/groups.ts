@@ -20,7 +20,7 @@ const WARN_MS = 60_000;
 const BAD_MS = 600_000;
 const OVERVIEW_ROWS = 5;
 
-const UNKNOWN_LAG = { "unavailable": "offsets unavailable", "no-commit": "no commit", "beyond-end": "commit beyond the end" };
+const UNKNOWN_LAG = { "unavailable": "offsets unavailable", "no-commit": "no commit", "beyond-end": "commit beyond the end", "truncated": "commit in lost records" };
 
 function delay(ms: number | null, isPartial = false): Child {
   return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "–" : (isPartial ? "≥\u00a0" : "") + duration(ms));
