@@ -132,14 +132,13 @@ impl<'a> Viewer<'a> {
             RemoteTrouble { .. } => self.redact_settings(event),
             PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may_see(topic),
             FellBehind { topic, .. } | NoLeader { topic, .. } | NoReplicaOnline { topic, .. } => self.may_see(topic),
-            PartitionEnd { topic, .. } | Truncated { topic, .. } => self.may_see(topic),
+            PartitionEnd { topic, .. } | Truncated { topic, .. } | OldLogKept { topic, .. } => self.may_see(topic),
             ExpiredEarly { topic, .. } | DamagedReplica { topic, .. } => self.may_see(topic),
             Quarantined { topic, .. } | QuarantineEvicted { topic, .. } => self.may_see(topic),
             ReplicaDamaged { topic, .. } | ReplicasDiffer { topic, .. } => self.may_see(topic),
             RangeDamaged { topic, .. } | RangeRepaired { topic, .. } => self.may_see(topic),
             RangeUnrepaired { topic, .. } | SegmentUnreadable { topic, .. } => self.may_see(topic),
             RecordsLost { topic, .. } | RecordsInDoubt { topic, .. } => self.may_see(topic),
-            OldLogKept { topic, .. } => self.may_see(topic),
             ReplicaOffline { topic, error, .. } => self.may_see(topic) && self.hide_partition_names(error),
             UnderMinIsr { topic, min_isr, .. } => {
                 self.may_see(topic) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])
