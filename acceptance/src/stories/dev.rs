@@ -146,5 +146,5 @@ fn lag_after_unclean_election(zwirn: &dyn Fn(&str, &str) -> Result<Output, Strin
     run("dev restart 3", "")?;
     see("topics --describe --topic rewound", "Leader: 3")?;
     run("produce rewound", "c\nd\n")?;
-    see("lag r", "the log has lost the records before the committed offset")
+    see("lag r", "the commit refers to records that the log has lost")
 }

@@ -137,7 +137,12 @@ pub fn readers(session: &mut Session, topic: &str, request: &Request) -> Result<
     let offset: Option<i64> = request.number("offset");
     let states =
         key.as_ref().zip(offset).map(|(key, offset)| share_groups::record_states(session, &shared, key, offset));
-    let row = |group: &Group| {
+    if key.is_some() {
+        session.client.refresh("describeTopics", Topics::Named(&[topic]), false)?;
+    }
+    let doubtful = lag::doubtful_commits(session, &groups, |other| Some(other) == key.as_ref());
+    let row = |(index, group): (usize, &Group)| {
+        let is_doubtful = key.as_ref().is_some_and(|key| doubtful.contains_key(&(index, key)));
         let position = key.as_ref().and_then(|key| group.positions.get(key)).copied();
         let stored = position.zip(offset).and_then(|(position, offset)| match position {
             Position::Shared { start_offset, lag } if offset < start_offset || lag == Some(0) => {
@@ -150,11 +155,11 @@ pub fn readers(session: &mut Session, topic: &str, request: &Request) -> Result<
             "name": group.name,
             "kind": group.kind,
             "committed": position.and_then(Position::offset),
-            "is_unknown": group.lacks_offsets || matches!(position, Some(Position::Unavailable)),
+            "is_unknown": is_doubtful || group.lacks_offsets || matches!(position, Some(Position::Unavailable)),
             "record": record,
         })
     };
-    let rows = session.memory.collect_rows(groups.iter().take(GROUPS_MAX).map(row));
+    let rows = session.memory.collect_rows(groups.iter().take(GROUPS_MAX).enumerate().map(row));
     Ok(json!({ "count": groups.len(), "groups": rows, "missing": missing, "unknown": unknown }))
 }
 

@@ -165,16 +165,16 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
     Ok(lags)
 }
 
-/// Returns the reasons why commits give no lag, by the group's index and the partition.
-fn doubtful_commits<'a>(
+/// Returns the reasons why commits give no lag, by the group's index and the partition. The client's metadata must have the topics.
+pub fn doubtful_commits<'a>(
     session: &mut Session,
     groups: &'a [Group],
-    is_online: impl Fn(&TopicPartition) -> bool,
+    is_wanted: impl Fn(&TopicPartition) -> bool,
 ) -> BTreeMap<(usize, &'a TopicPartition), &'static str> {
     let positions =
         groups.iter().enumerate().flat_map(|(index, group)| group.positions.iter().map(move |one| (index, one)));
     let commits = positions.filter_map(|(index, (key, position))| match position {
-        Position::Committed(commit) if is_online(key) => Some((index, key, *commit)),
+        Position::Committed(commit) if is_wanted(key) => Some((index, key, *commit)),
         _ => None,
     });
     let check = CommitCheck::new(&session.client.metadata, commits.clone().map(|(_, key, commit)| (key, commit)));

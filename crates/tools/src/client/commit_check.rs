@@ -14,10 +14,10 @@ use super::{Client, Metadata, Target};
 const REQUESTS_MAX: usize = 100;
 
 type Epochs = BTreeMap<TopicPartition, BTreeSet<i32>>;
-/// The end offsets of leader epochs, which are negative if the leader cannot tell.
-pub type EpochEnds = BTreeMap<(TopicPartition, i32), i64>;
+/// The leaders' answers by partition and epoch: the latest epoch of the log up to that one, and its end offset.
+pub type EpochEnds = BTreeMap<(TopicPartition, i32), (i32, i64)>;
 
-/// The leader epochs of commits that are older than their partition's leader.
+/// The leader epochs of commits that differ from their partition's epoch.
 #[derive(Default)]
 pub struct CommitCheck {
     by_leader: BTreeMap<i32, Epochs>,
@@ -28,7 +28,7 @@ impl CommitCheck {
         let mut check = CommitCheck::default();
         for (key, Committed { leader_epoch, .. }) in commits {
             let state = metadata.partition(&key.0, key.1).filter(|state| state.leader >= 0);
-            if let Some(state) = state.filter(|state| (0..state.leader_epoch).contains(&leader_epoch)) {
+            if let Some(state) = state.filter(|state| leader_epoch >= 0 && leader_epoch != state.leader_epoch) {
                 check.by_leader.entry(state.leader).or_default().entry(key.clone()).or_default().insert(leader_epoch);
             }
         }
@@ -52,7 +52,9 @@ impl CommitCheck {
             for topic in answer.get().ok()?.topics {
                 for found in topic.partitions.iter().filter(|found| found.error_code == 0) {
                     let key = (topic.topic.to_string(), found.partition);
-                    ends.extend(asked.get(&key).map(|epoch| ((key.clone(), *epoch), found.end_offset)));
+                    ends.extend(
+                        asked.get(&key).map(|epoch| ((key.clone(), *epoch), (found.leader_epoch, found.end_offset))),
+                    );
                 }
             }
         }
@@ -65,8 +67,14 @@ impl CommitCheck {
         if !self.by_leader.values().any(has_epoch) {
             return Some(false);
         }
-        ends.get(&(key.clone(), commit.leader_epoch)).map(|end| (0..commit.offset).contains(end))
+        ends.get(&(key.clone(), commit.leader_epoch)).map(|answer| !fits_log(commit, *answer))
     }
+}
+
+/// A log forgets an epoch without records, so a commit at the end of the previous epoch can name one that the log lacks.
+/// The end offset is −1 for an epoch that is newer than the log.
+fn fits_log(commit: Committed, (epoch, end): (i32, i64)) -> bool {
+    if epoch == commit.leader_epoch { commit.offset <= end } else { commit.offset == end }
 }
 
 fn request<'a>(asked: &BTreeMap<&'a TopicPartition, i32>) -> OffsetForLeaderEpochRequest<'a> {
@@ -88,4 +96,16 @@ fn request<'a>(asked: &BTreeMap<&'a TopicPartition, i32>) -> OffsetForLeaderEpoc
         }
     }
     OffsetForLeaderEpochRequest { replica_id: -1, topics, ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_fits_only_inside_its_epoch_or_at_an_empty_one() {
+        let answers = [(2, 300), (2, 210), (0, 210), (2, 10), (0, 510), (-1, -1)];
+        let fits = answers.map(|answer| fits_log(Committed { offset: 210, leader_epoch: 2 }, answer));
+        assert_eq!(fits, [true, true, true, false, false, false]);
+    }
 }

@@ -185,7 +185,7 @@ fn check_commits(client: &mut Client, states: &mut [GroupState], ranges: &Ranges
         for (key, commit) in &state.commits {
             let reason = match check.is_truncated(&ends, key, *commit) {
                 Some(false) => continue,
-                Some(true) => "the log has lost the records before the committed offset",
+                Some(true) => "the commit refers to records that the log has lost",
                 None => NO_OFFSETS,
             };
             state.failed.insert(key.clone(), reason);
