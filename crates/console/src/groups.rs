@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chronicle::load::{LAG_PERIOD_MS, WITH_GAPS, WITH_LAGS};
+use protocol::enums::list_offsets_timestamp::LATEST;
 use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::consumer::TopicPartition;
@@ -18,7 +19,7 @@ use crate::lag::{GroupLag, Position};
 use crate::load::Survey;
 use crate::request::Request;
 use crate::topics::require_topic;
-use crate::{lag, share_groups, streams_groups};
+use crate::{lag, offsets, share_groups, streams_groups};
 
 const GROUPS_MAX: usize = 1_000;
 const PARTITIONS_MAX: usize = 2_000;
@@ -141,9 +142,11 @@ pub fn readers(session: &mut Session, topic: &str, request: &Request) -> Result<
         session.client.refresh("describeTopics", Topics::Named(&[topic]), false)?;
     }
     let doubtful = lag::doubtful_commits(session, &groups, |other| Some(other) == key.as_ref());
+    let end = offsets::look_up(&mut session.client, key.clone(), LATEST).into_values().next();
     let row = |(index, group): (usize, &Group)| {
-        let is_doubtful = key.as_ref().is_some_and(|key| doubtful.contains_key(&(index, key)));
         let position = key.as_ref().and_then(|key| group.positions.get(key)).copied();
+        let is_doubtful = key.as_ref().is_some_and(|key| doubtful.contains_key(&(index, key)))
+            || matches!(position, Some(Position::Committed(commit)) if end.is_none_or(|end| commit.offset > end));
         let stored = position.zip(offset).and_then(|(position, offset)| match position {
             Position::Shared { start_offset, lag } if offset < start_offset || lag == Some(0) => {
                 Some(json!({ "state": "finished" }))

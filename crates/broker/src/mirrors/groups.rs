@@ -310,10 +310,35 @@ fn bound(
     let is_known = |state| !matches!(state, PartitionState::Unknown | PartitionState::Connecting);
     let copy = topic.and_then(|topic| topic.partitions.get(&partition)).filter(|copy| is_known(copy.state));
     let copy = copy.ok_or("a partition is not being copied at the moment")?;
+    // The commit's epoch has ended within the copy, so the source has lost its records. The copy's end would skip their replacements.
+    if of.offset > copy.high_watermark.0 && (0..copy.last_epoch.0).contains(&of.leader_epoch) {
+        return Ok(false);
+    }
     let offset = of.offset.max(copy.log_start.0).min(copy.high_watermark.0);
     // A consumer checks its offset against that epoch's end in the log.
     if offset != of.offset || of.leader_epoch > copy.last_epoch.0 {
         (of.offset, of.leader_epoch) = (offset, -1);
     }
     Ok(copy.state == PartitionState::Mirroring)
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::mirror::{PartitionReport, TopicReport};
+    use protocol::{LeaderEpoch, Offset};
+
+    use super::*;
+
+    #[test]
+    fn a_commit_in_lost_records_does_not_move_to_the_end_of_their_replacements() {
+        let (state, high_watermark, last_epoch) = (PartitionState::Mirroring, Offset(60), LeaderEpoch(2));
+        let copy = PartitionReport { state, high_watermark, last_epoch, ..Default::default() };
+        let topic = TopicReport { id: Uuid::ZERO, partitions: [(0, copy)].into(), ..Default::default() };
+        let report = MirrorReport { topics: [("t".to_owned(), topic)].into(), ..Default::default() };
+        let copied = |leader_epoch| {
+            let mut commit = GroupOffset { offset: 110, leader_epoch, metadata: String::new(), lag: -1 };
+            bound(&mut commit, ("t", Uuid::ZERO), 0, &report).expect("a known copy").then_some(commit.offset)
+        };
+        assert_eq!([0, 2, 3, -1].map(copied), [None, Some(60), Some(60), Some(60)]);
+    }
 }
