@@ -281,8 +281,9 @@ impl GroupSync {
             retain(&mut source, |topic, partition, offset| {
                 let renews =
                     if group.is_share { may_have_progress(&local, topic, partition, &report) } else { self.renews };
-                let is_bounded =
-                    copied_topic(topic, cx).and_then(|id| self.note(bound(offset, (topic, id), partition, &report)));
+                let stored = local.get(topic).and_then(|all| all.get(&partition)).map(|found| found.offset);
+                let is_bounded = copied_topic(topic, cx)
+                    .and_then(|id| self.note(bound(offset, stored, (topic, id), partition, &report)));
                 is_bounded == Some(true) && (renews || !has_offset(&local, topic, partition, offset))
             });
             if !source.is_empty() {
@@ -302,6 +303,7 @@ impl GroupSync {
 /// Moves an offset into the committed part of the copy. Returns false if the source's offsets may belong to other records.
 fn bound(
     of: &mut GroupOffset,
+    local: Option<i64>,
     (topic, id): (&str, Uuid),
     partition: i32,
     report: &MirrorReport,
@@ -311,8 +313,9 @@ fn bound(
     let copy = topic.and_then(|topic| topic.partitions.get(&partition)).filter(|copy| is_known(copy.state));
     let copy = copy.ok_or("a partition is not being copied at the moment")?;
     // The commit's epoch has ended within the copy, so the source has lost its records. The copy's end would skip their replacements.
+    // An earlier commit is safe. Without one, a consumer needs the epoch to find the divergence, as on the source.
     if of.offset > copy.high_watermark.0 && (0..copy.last_epoch.0).contains(&of.leader_epoch) {
-        return Ok(false);
+        return Ok(copy.state == PartitionState::Mirroring && local.is_none_or(|local| local == of.offset));
     }
     let offset = of.offset.max(copy.log_start.0).min(copy.high_watermark.0);
     // A consumer checks its offset against that epoch's end in the log.
@@ -335,10 +338,11 @@ mod tests {
         let copy = PartitionReport { state, high_watermark, last_epoch, ..Default::default() };
         let topic = TopicReport { id: Uuid::ZERO, partitions: [(0, copy)].into(), ..Default::default() };
         let report = MirrorReport { topics: [("t".to_owned(), topic)].into(), ..Default::default() };
-        let copied = |leader_epoch| {
+        let copied = |(leader_epoch, local)| {
             let mut commit = GroupOffset { offset: 110, leader_epoch, metadata: String::new(), lag: -1 };
-            bound(&mut commit, ("t", Uuid::ZERO), 0, &report).expect("a known copy").then_some(commit.offset)
+            bound(&mut commit, local, ("t", Uuid::ZERO), 0, &report).expect("a known copy").then_some(commit.offset)
         };
-        assert_eq!([0, 2, 3, -1].map(copied), [None, Some(60), Some(60), Some(60)]);
+        let commits = [(0, Some(10)), (0, None), (0, Some(110)), (2, None), (-1, Some(10))];
+        assert_eq!(commits.map(copied), [None, Some(110), Some(110), Some(60), Some(60)]);
     }
 }
