@@ -123,18 +123,6 @@ fn the_most_complete_log_leads_after_an_unclean_shutdown() {
 }
 
 #[test]
-fn an_election_that_passes_over_an_absent_log_counts_as_unclean() {
-    for has_elr in [true, false] {
-        let (mut cluster, [leader, _]) = stopped(has_elr, "1");
-        cluster.restart_with(leader, false, directory(leader));
-        assert_eq!(cluster.report(leader, Some((1, 10))), NO_LEADER);
-        cluster.now_ms += RECOVERY_TIMEOUT_MS;
-        assert_eq!(cluster.report(leader, Some((1, 10))), leader);
-        assert!(cluster.partition("t").is_recovering, "{has_elr}");
-    }
-}
-
-#[test]
 fn of_two_equal_logs_the_one_that_has_missed_a_deletion_loses() {
     for (leader_start, follower_start) in [(0, 6), (6, 0)] {
         let (mut cluster, [leader, follower]) = stopped(true, "1");
@@ -224,6 +212,7 @@ fn the_last_leader_stops_waiting_for_an_absent_replica() {
         assert_eq!(cluster.report(leader, Some((1, 10))), NO_LEADER);
         cluster.now_ms += RECOVERY_TIMEOUT_MS;
         assert_eq!(cluster.report(leader, Some((1, 10))), leader);
+        assert!(cluster.partition("t").is_recovering, "the election counts as unclean");
     }
 }
 
