@@ -153,6 +153,12 @@ impl AutoTopicCreation {
         refused.map(|(name, refusal)| (name.clone(), refusal.why.clone())).collect()
     }
 
+    /// The names of [`Self::waited_for`] that a client has asked for lately. An older refusal may no longer hold.
+    pub fn lately_refused(&self, world: &World<'_>) -> Vec<String> {
+        let names = self.waited_for(world.image).into_iter().map(|(name, _)| name);
+        names.filter(|name| world.now.mono_ms - self.refused[name].refused_ms < WAITING_MS).collect()
+    }
+
     pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
         let condition = |(topic, refusal): (&String, &Refusal)| {
             let (is_internal, ago_ms) = (is_system_topic(topic), world.now.mono_ms - refusal.refused_ms);

@@ -112,6 +112,7 @@ impl Scope<'_> {
         };
         let majority = voters.len() / 2 + 1;
         let (cause, hint) = match voters.len().saturating_sub(voters_down.len()) < majority {
+            true if voters_down.len() == 1 => (format!(", and node {} is down", list(voters_down)), "Start it."),
             true => (format!(", and nodes {} are down", list(voters_down)), "Start those nodes."),
             false => (String::new(), "If that lasts, check that the controllers run and can reach each other."),
         };

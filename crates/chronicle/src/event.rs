@@ -87,6 +87,7 @@ events! {
     DiskReplaced = 83 { broker: i32 }
     /// Only a deletion has the last three fields. Each setting is `key=value`.
     TopicChanged = 3 { topic: String, is_there: bool, partitions: i32, replication_factor: i32, settings: Vec<String> }
+    PartitionsAdded = 6 { topic: String, count_before: i32, count: i32 }
     /// A topic or broker configuration changed. An empty `topic` and `broker` mean all brokers.
     ConfigChanged = 4 {
         topic: String,

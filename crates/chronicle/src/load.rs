@@ -37,6 +37,8 @@ pub struct LoadReport {
     pub has_unconfirmed_dir: bool,
     /// The broker has stray logs of topics that the metadata may have lost.
     pub has_orphaned_logs: bool,
+    /// The internal topics that clients have lately needed and that cannot be created.
+    pub missing_topics: Vec<String>,
 }
 
 /// A tiered partition that the broker leads.
@@ -192,6 +194,7 @@ impl LoadReport {
         write_list(&mut w, &self.tiered, |w, partition| partition.write(w));
         w.bool(self.has_unconfirmed_dir);
         w.bool(self.has_orphaned_logs);
+        write_list(&mut w, &self.missing_topics, |w, topic| w.string(true, topic));
         w.finish_inline().unwrap_or_default()
     }
 
@@ -233,6 +236,7 @@ impl LoadReport {
             tiered: if r.rest().is_empty() { Vec::new() } else { read_list(r, TieredLoad::read)? },
             has_unconfirmed_dir: !r.rest().is_empty() && r.bool()?,
             has_orphaned_logs: !r.rest().is_empty() && r.bool()?,
+            missing_topics: if r.rest().is_empty() { Vec::new() } else { read_list(r, text)? },
         })
     }
 }
@@ -269,6 +273,7 @@ mod tests {
             has_failed_dir: false,
             has_unconfirmed_dir: false,
             has_orphaned_logs: true,
+            missing_topics: vec!["__consumer_offsets".into()],
             remote_problems: vec!["slow".into()],
             tiered: vec![TieredLoad {
                 topic: "t".into(),
@@ -288,7 +293,8 @@ mod tests {
         // Some prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        let unflagged = LoadReport { has_orphaned_logs: false, ..report };
+        let flagged = LoadReport { missing_topics: Vec::new(), ..report };
+        let unflagged = LoadReport { has_orphaned_logs: false, ..flagged.clone() };
         let untiered = LoadReport { tiered: Vec::new(), ..unflagged.clone() };
         let old = LoadReport { remote_problems: Vec::new(), ..untiered.clone() };
         let older = LoadReport { damaged: Vec::new(), ..old.clone() };
@@ -301,7 +307,8 @@ mod tests {
                 old,
                 untiered,
                 unflagged.clone(),
-                unflagged
+                unflagged,
+                flagged
             ]
         );
     }

@@ -33,6 +33,7 @@ impl EventKind {
                 | EventKind::BrokerChanged { .. }
                 | EventKind::DiskReplaced { .. }
                 | EventKind::TopicChanged { .. }
+                | EventKind::PartitionsAdded { .. }
                 | EventKind::ConfigChanged { .. }
                 | EventKind::ResourceConfigChanged { .. }
                 | EventKind::MirrorChanged { .. }

@@ -208,6 +208,7 @@ impl Explainer<'_> {
             (
                 Subject::Topic { topic: wanted, .. },
                 EventKind::TopicChanged { topic, .. }
+                | EventKind::PartitionsAdded { topic, .. }
                 | EventKind::ConfigChanged { topic, .. }
                 | EventKind::MirrorChanged { topic, .. },
             ) => topic == wanted,
@@ -225,9 +226,12 @@ impl Explainer<'_> {
                 Subject::Group { home: Some((home, number)), .. },
                 EventKind::PartitionChanged { topic, partition, leader_before, leader, .. },
             ) => leader != leader_before && (topic, partition) == (home, number),
-            (Subject::Group { .. }, EventKind::TopicChanged { topic, .. } | EventKind::MirrorChanged { topic, .. }) => {
-                self.clients.is_consumed(topic)
-            }
+            (
+                Subject::Group { .. },
+                EventKind::TopicChanged { topic, .. }
+                | EventKind::PartitionsAdded { topic, .. }
+                | EventKind::MirrorChanged { topic, .. },
+            ) => self.clients.is_consumed(topic),
             (Subject::Group { .. }, _) => false,
         }
     }
@@ -278,6 +282,11 @@ impl Explainer<'_> {
                 }
             },
             EventKind::TopicChanged { topic, is_there, .. } => self.describe_topic_change(topic, *is_there, entry),
+            EventKind::PartitionsAdded { topic, count_before, count } => {
+                let (by, evidence) = self.reasons.requester(offset);
+                Draft::whole(format!("topic {topic} grew from {count_before} to {count} partitions{by}."))
+                    .with(evidence)
+            }
             EventKind::QuorumLeaderLost { leader, is_refused: false, .. }
                 if let Some(stop) = self.reasons.stop(*leader, entry.at_ms) =>
             {
@@ -342,9 +351,10 @@ impl Explainer<'_> {
         if replicas != replicas_before {
             let (by, evidence) = self.reasons.requester(entry.event.offset);
             let added: Vec<i32> = replicas.iter().copied().filter(|id| !replicas_before.contains(id)).collect();
+            let old = format!("Before, its replicas were on {}.", broker_list(replicas_before));
             let after = match added.is_empty() {
-                true => format!(" was reassigned to {}{by}.", broker_list(replicas)),
-                false => format!(" is being reassigned{by}: the records are copied to {}.", broker_list(&added)),
+                true => format!(" was reassigned to {}{by}. {old}", broker_list(replicas)),
+                false => format!(" is being reassigned{by}: the records are copied to {}. {old}", broker_list(&added)),
             };
             return Some(Draft { partition: name, after, evidence, ..Draft::default() });
         }
@@ -389,7 +399,8 @@ impl Explainer<'_> {
             after += &format!("; {} could also have been elected", broker_list(eligible));
         }
         if replicas != replicas_before {
-            after += &format!("; the replicas are now on {}", broker_list(replicas));
+            let (new, old) = (broker_list(replicas), broker_list(replicas_before));
+            after += &format!("; the replicas are now on {new} instead of {old}");
         }
         Draft { before: format!("broker {leader} leads "), after: after + ".", evidence, ..Draft::default() }
     }

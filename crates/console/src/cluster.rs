@@ -113,6 +113,7 @@ fn situation(
         full: full_disks(survey),
         failed_disks: failed_disks(survey),
         hidden_records: survey.hidden_records(),
+        missing_topics: survey.missing_topics(),
         damaged: survey.damaged(),
         remote_problems: survey.remote_problems(),
         mirrors: mirrors.clone(),
@@ -171,6 +172,7 @@ fn problems(
         count => Some(format!("{count} partitions have a damaged replica.")),
     });
     wrong.extend(survey.hidden_records().into_iter().map(|(_, sentence)| sentence));
+    wrong.extend(survey.missing_topics());
     wrong.extend(survey.remote_problems().into_iter().map(|(cause, id)| remote_headline(cause, id)));
     if is_controller_down {
         wrong.push("No controller answers: nothing can be changed, and no leader can be elected.".to_owned());

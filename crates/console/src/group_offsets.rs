@@ -12,9 +12,8 @@ use protocol::messages::{
 };
 use protocol::wire::Str;
 use tools::client::groups::{Committed, assigned_topics, lacks_assignments, subscribed_topics};
+use tools::client::lag::{Position, Positions};
 use tools::client::{Client, Target};
-
-use crate::lag::{Position, Positions};
 
 /// One request names this many groups, so that it occupies the coordinator only briefly.
 const GROUPS_AT_ONCE: usize = 200;

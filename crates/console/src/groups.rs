@@ -10,12 +10,13 @@ use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::consumer::TopicPartition;
 use tools::client::groups::{GroupDescription, lacks_assignments};
+use tools::client::lag::Position;
 use tools::client::streams_groups::StreamsGroupDescription;
 use tools::client::{Client, ClientError, Topics};
 
 use crate::api::{ApiError, Result, Session};
 use crate::group_offsets::{Group, coordinated_groups, load_offsets};
-use crate::lag::{GroupLag, Position};
+use crate::lag::GroupLag;
 use crate::load::Survey;
 use crate::request::Request;
 use crate::topics::require_topic;
@@ -261,10 +262,10 @@ fn partitions_json(session: &Session, group: &Group, described: &GroupDescriptio
             "topic": key.0,
             "partition": key.1,
             "committed": group.positions.get(key).and_then(|position| position.offset()),
-            "start": lag.log.as_ref().map(|log| log.start),
-            "end": lag.log.as_ref().map(|log| log.end),
+            "start": lag.log.map(|log| log.start),
+            "end": lag.log.map(|log| log.end),
             "lag": lag.records.ok(),
-            "waiting": lag.waiting,
+            "waiting": lag.log.map_or(0, |log| log.waiting),
             "lag_ms": lag.ms,
             "unknown": lag.records.err(),
             "owner": owners.get(key).and_then(|owners| owners.first()),

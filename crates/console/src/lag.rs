@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use protocol::wire::Uuid;
 use tools::client::consumer::TopicPartition;
-use tools::client::groups::Committed;
+use tools::client::lag::{Doubt, Lag, LogRange, NO_OFFSETS, Positions, commits};
 use tools::client::{CommitCheck, Topics};
 
 use crate::api::{Result, Session};
@@ -22,55 +22,36 @@ const READ_TIME: Duration = Duration::from_secs(1);
 /// Transaction markers may precede the next record. The lookup reads past this many batches.
 const BATCHES_MAX: usize = 4;
 
-/// Where a group stands in each partition.
-pub type Positions = BTreeMap<TopicPartition, Position>;
 /// The timestamp of the first record at or after an offset, by topic id, partition and offset.
 pub type TimestampCache = BTreeMap<(Uuid, i32, i64), i64>;
 
-#[derive(Clone, Copy)]
-pub enum Position {
-    Committed(Committed),
-    /// A share group may have finished records above its start offset, so its coordinator computes the lag.
-    Shared {
-        start_offset: i64,
-        lag: Option<i64>,
-    },
-    /// The group has no offset here. Its reset policy decides where it starts, and its members may have read further.
-    Uncommitted,
-    /// The coordinator has returned an error for the partition.
-    Unavailable,
-}
-
-impl Position {
-    pub fn offset(self) -> Option<i64> {
-        match self {
-            Position::Committed(Committed { offset, .. }) | Position::Shared { start_offset: offset, .. } => {
-                Some(offset)
-            }
-            Position::Uncommitted | Position::Unavailable => None,
-        }
-    }
-
-    /// Returns the lag, or why it is unknown. `log` has the partition's offsets if its leader has answered.
-    fn lag(self, log: Option<&Range<i64>>) -> std::result::Result<i64, &'static str> {
-        match (self, log) {
-            (Position::Unavailable | Position::Shared { lag: None, .. }, _) | (_, None) => Err("unavailable"),
-            (Position::Shared { lag: Some(lag), .. }, _) => Ok(lag),
-            (Position::Committed(commit), Some(log)) if commit.offset > log.end => Err("beyond-end"),
-            (Position::Committed(commit), Some(log)) => Ok(log.end - commit.offset),
-            (Position::Uncommitted, Some(log)) if log.is_empty() => Ok(0),
-            (Position::Uncommitted, _) => Err("no-commit"),
-        }
-    }
-}
-
 pub struct PartitionLag {
-    pub log: Option<Range<i64>>,
+    pub log: Option<LogRange>,
+    /// The lag with its deleted offsets, or the API's name for the reason why it is unknown.
     pub records: std::result::Result<i64, &'static str>,
-    /// These records lie beyond `log` until the followers have them. `records` includes them.
-    pub waiting: i64,
     /// This is unknown if the visitor may not read the topic, or if the query has read its share of records.
     pub ms: Option<i64>,
+}
+
+impl PartitionLag {
+    fn new(lag: Lag, log: Option<LogRange>) -> PartitionLag {
+        let records = match lag {
+            Lag::Known(records) | Lag::MaybeOvertaken { left: records } => Ok(records),
+            Lag::Overtaken { deleted, left } => Ok(deleted.saturating_add(left)),
+            Lag::Unknown(Doubt::Unavailable(_)) => Err("unavailable"),
+            Lag::Unknown(Doubt::NoCommit) => Err("no-commit"),
+            Lag::Unknown(Doubt::BeyondEnd) => Err("beyond-end"),
+            Lag::Unknown(Doubt::Truncated) => Err("truncated"),
+        };
+        PartitionLag { log, records, ms: (records == Ok(0)).then_some(0) }
+    }
+
+    /// Returns the offsets of the lag that can be read. The stored start offset of a share group may still point at a finished
+    /// record, so it is not used here.
+    fn unread(&self) -> Option<Range<i64>> {
+        let (records, log) = self.records.ok().zip(self.log)?;
+        Some(log.end.saturating_sub(records - log.waiting).max(log.start)..log.end).filter(|unread| !unread.is_empty())
+    }
 }
 
 #[derive(Default)]
@@ -102,10 +83,9 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
     session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics.iter().copied())), false)?;
     let logs = offsets::bounds_and_waiting(session, topics.iter().copied());
     let later = share_lags(session, groups);
-    let truncated = doubtful_commits(session, groups, |key| logs.contains_key(key));
+    let doubts = doubtful_commits(session, groups, |key| logs.contains_key(key));
     // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
-    let may_have_records =
-        |key: &TopicPartition| logs.get(key).is_none_or(|(log, waiting)| !log.is_empty() || *waiting > 0);
+    let may_have_records = |key: &TopicPartition| logs.get(key).is_none_or(|log| log.records() > 0);
     let mut occupied: BTreeMap<&str, Vec<TopicPartition>> = BTreeMap::new();
     for name in topics {
         if let Some(topic) = session.client.metadata.topics.get(name).filter(|topic| !topic.partitions.is_empty()) {
@@ -122,27 +102,16 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
         let mut lag = GroupLag { is_partial, has_topics: !group.topics.is_empty(), ..Default::default() };
         let mut behind = Vec::new();
         for (key, position) in &group.positions {
-            let (log, waiting) = logs.get(key).cloned().unzip();
-            let (records, waiting) = (position.lag(log.as_ref()), waiting.unwrap_or(0));
-            if let (Ok(records @ 1..), Some(log)) = (records, &log) {
-                // The stored start offset of a share group may still point at a finished record, so it is not used here.
-                let unread = log.end.saturating_sub(records).max(log.start)..log.end;
-                // The age of deleted records is unknown.
-                behind.extend((!unread.is_empty()).then_some((-records, key, unread)));
-            }
-            let records = match position {
-                _ if records.is_ok() && truncated.contains_key(&(index, key)) => Err(truncated[&(index, key)]),
-                Position::Uncommitted if waiting > 0 => Err("no-commit"),
-                Position::Shared { .. } => records.and_then(|records| {
-                    let position = later.get(&group.name).and_then(|positions| positions.get(key));
-                    let later = position.unwrap_or(&Position::Unavailable).lag(log.as_ref())?;
-                    Ok(later.max(records.saturating_add(waiting)))
-                }),
-                _ => records.map(|records| records.saturating_add(waiting)),
+            let log = logs.get(key).copied();
+            let later = later.get(&group.name).and_then(|positions| positions.get(key)).copied();
+            let found = log.map_or(Lag::Unknown(NO_OFFSETS), |log| position.confirmed_by(later, log).lag(log));
+            let found = match doubts.get(&(index, key)) {
+                Some(doubt) if !matches!(found, Lag::Unknown(_)) => PartitionLag::new(Lag::Unknown(*doubt), log),
+                _ => PartitionLag::new(found, log),
             };
-            lag.is_partial |= records.is_err();
-            let ms = (records == Ok(0)).then_some(0);
-            lag.partitions.insert(key.clone(), PartitionLag { log, records, waiting, ms });
+            behind.extend(found.records.ok().zip(found.unread()).map(|(records, unread)| (-records, key, unread)));
+            lag.is_partial |= found.records.is_err();
+            lag.partitions.insert(key.clone(), found);
         }
         // Each group's worst partition is read before any group's second worst.
         behind.sort_by_key(|(records, ..)| *records);
@@ -170,25 +139,17 @@ pub fn doubtful_commits<'a>(
     session: &mut Session,
     groups: &'a [Group],
     is_wanted: impl Fn(&TopicPartition) -> bool,
-) -> BTreeMap<(usize, &'a TopicPartition), &'static str> {
-    let positions =
-        groups.iter().enumerate().flat_map(|(index, group)| group.positions.iter().map(move |one| (index, one)));
-    let commits = positions.filter_map(|(index, (key, position))| match position {
-        Position::Committed(commit) if is_wanted(key) => Some((index, key, *commit)),
-        _ => None,
+) -> BTreeMap<(usize, &'a TopicPartition), Doubt> {
+    let commits = groups.iter().enumerate().flat_map(|(index, group)| {
+        commits(&group.positions).filter(|(key, _)| is_wanted(key)).map(move |(key, commit)| (index, key, commit))
     });
     let check = CommitCheck::new(&session.client.metadata, commits.clone().map(|(_, key, commit)| (key, commit)));
     let ends = session.ask_each(&check.leaders(), offsets::TIMEOUT, |client, node| check.ask(client, node));
     let ends = ends.into_values().flatten().collect();
-    let reason = |(index, key, commit)| match check.is_truncated(&ends, key, commit) {
-        Some(is_truncated) => is_truncated.then_some(((index, key), "truncated")),
-        None => Some(((index, key), "unavailable")),
-    };
-    commits.filter_map(reason).collect()
+    commits.filter_map(|(index, key, commit)| Some(((index, key), check.doubt(&ends, key, commit)?))).collect()
 }
 
-/// Asks for the positions of share groups again. The first answer lacks the records that were committed between it and the lookup
-/// of the partitions' ends.
+/// Asks for the positions of share groups again, for [`tools::client::lag::Position::confirmed_by`].
 fn share_lags(session: &mut Session, groups: &[Group]) -> BTreeMap<String, Positions> {
     let shared = || groups.iter().filter(|group| group.is_share() && !group.positions.is_empty());
     let nodes = Vec::from_iter(BTreeSet::from_iter(shared().map(|group| group.coordinator)));
@@ -256,23 +217,4 @@ pub fn trends(survey: &Survey, topic: Option<&str>) -> BTreeMap<String, Vec<i64>
         sum.iter_mut().rev().zip(other.iter().rev()).for_each(|(sum, lag)| *sum = sum.saturating_add(*lag));
     }
     trends
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lag_is_zero_only_if_the_position_and_the_log_are_known() {
-        let shared = Position::Shared { start_offset: 5, lag: Some(0) };
-        for position in [Position::Committed(9.into()), shared, Position::Uncommitted] {
-            assert_eq!(position.lag(None), Err("unavailable"));
-        }
-        assert_eq!(Position::Unavailable.lag(Some(&(0..0))), Err("unavailable"));
-        assert_eq!([3..9, 9..9].map(|log| Position::Uncommitted.lag(Some(&log))), [Err("no-commit"), Ok(0)]);
-        assert_eq!(
-            [4i64, 9, 10].map(|at| Position::Committed(at.into()).lag(Some(&(3..9)))),
-            [Ok(5), Ok(0), Err("beyond-end")]
-        );
-    }
 }

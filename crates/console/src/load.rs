@@ -65,6 +65,12 @@ impl Survey {
         all
     }
 
+    /// Returns a sentence for each internal topic that cannot be created.
+    pub fn missing_topics(&self) -> BTreeSet<String> {
+        let topics = self.reports.values().flat_map(|report| &report.missing_topics);
+        topics.map(|topic| format!("Clients need the topic {topic}, which could not be created.")).collect()
+    }
+
     /// Returns the partitions that have a damaged replica.
     pub fn damaged(&self) -> BTreeSet<(String, i32)> {
         self.reports.values().flat_map(|report| &report.damaged).cloned().collect()

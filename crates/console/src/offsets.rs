@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
 use tools::client::consumer::TopicPartition;
+use tools::client::lag::LogRange;
 use tools::client::{Client, OffsetQuery};
 
 use crate::api::Session;
@@ -47,7 +48,9 @@ pub fn bounds<'a>(
     timeout: Duration,
 ) -> BTreeMap<TopicPartition, Range<i64>> {
     ask_leaders(session, topics, timeout, |client, query| {
-        Some(ranges(query.offsets(client, EARLIEST)?, &query.offsets(client, LATEST)?).collect())
+        let (starts, ends) = (query.offsets(client, EARLIEST)?, query.offsets(client, LATEST)?);
+        let range = |(key, start): (_, i64)| ends.get(&key).map(|end| (key, start.min(*end)..*end));
+        Some(starts.into_iter().filter_map(range).collect())
     })
 }
 
@@ -55,22 +58,15 @@ pub fn bounds<'a>(
 pub fn bounds_and_waiting<'a>(
     session: &mut Session,
     topics: impl IntoIterator<Item = &'a str>,
-) -> BTreeMap<TopicPartition, (Range<i64>, i64)> {
+) -> BTreeMap<TopicPartition, LogRange> {
     ask_leaders(session, topics, TIMEOUT, |client, query| {
         let (starts, log_ends) = (query.offsets(client, EARLIEST)?, query.log_ends(client)?);
-        let with_waiting = |(key, range): (TopicPartition, Range<i64>)| {
-            let waiting = (log_ends.get(&key)? - range.end).max(0);
-            Some((key, (range, waiting)))
+        let range = |(key, end)| {
+            let range = LogRange::new(*starts.get(&key)?, end, *log_ends.get(&key)?);
+            Some((key, range))
         };
-        Some(ranges(starts, &query.offsets(client, LATEST)?).filter_map(with_waiting).collect())
+        Some(query.offsets(client, LATEST)?.into_iter().filter_map(range).collect())
     })
-}
-
-fn ranges(
-    starts: BTreeMap<TopicPartition, i64>,
-    ends: &BTreeMap<TopicPartition, i64>,
-) -> impl Iterator<Item = (TopicPartition, Range<i64>)> {
-    starts.into_iter().filter_map(|(key, start)| ends.get(&key).map(|end| (key, start.min(*end)..*end)))
 }
 
 fn ask_leaders<'a, T: Send>(

@@ -28,6 +28,8 @@ pub struct ClusterState {
     pub remote_problems: BTreeSet<(Cause, i32)>,
     /// See [`crate::load::Survey::hidden_records`].
     pub hidden_records: Vec<(i32, String)>,
+    /// See [`crate::load::Survey::missing_topics`].
+    pub missing_topics: BTreeSet<String>,
     pub mirrors: MirrorHealth,
     pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
@@ -135,6 +137,8 @@ impl ClusterState {
             (remote_headline(*cause, *id), format!("Read the error and its remedy: zwirn why --broker {id}"))
         } else if let Some((id, headline)) = self.hidden_records.first() {
             (headline.clone(), format!("Read the remedy: zwirn why --broker {id}"))
+        } else if let Some(headline) = self.missing_topics.first() {
+            (headline.clone(), "Read the reason and its remedy: zwirn why".to_owned())
         } else if let Some(first) = lagging.first() {
             let step =
                 format!("Wait while the replicas catch up. If the count does not fall, run zwirn why --broker {first}");
@@ -186,6 +190,10 @@ impl ClusterState {
                 "Consumers may have to wait at the damaged records of {}.",
                 partitions(self.damaged.len())
             ));
+        }
+        if !self.missing_topics.is_empty() {
+            sentences
+                .push("Groups or transactions may wait for an internal topic that could not be created.".to_owned());
         }
         if self.mirrors.has_read_only_topics {
             sentences.push("The topics of mirrors are read-only.".to_owned());

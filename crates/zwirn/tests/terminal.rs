@@ -119,6 +119,28 @@ fn lag_is_unknown_without_a_commit_or_after_a_deletion() {
 }
 
 #[test]
+fn why_names_added_partitions_but_not_those_of_a_new_topic() {
+    let user = User::new("added-partitions", "");
+    user.expect("topics --create --topic t --partitions 2 --config retention.ms=99999", "", 0, "Created");
+    user.expect("topics --alter --topic t --partitions 5", "", 0, "");
+    let (_, said) = user.run_words(&["why", "t"], "");
+    assert!(
+        said.matches("grew").count() == 1 && said.contains("t grew from 2 to 5 partitions at the request"),
+        "{said}"
+    );
+}
+
+#[test]
+fn the_overview_names_an_internal_topic_that_cannot_be_created() {
+    let node = Node::start("missing-topic", 1024, "");
+    let is_named = || node.get("/api/v1/cluster").1.contains("Clients need the topic __transaction_state");
+    assert!(!is_named());
+    // This is FindCoordinator for the transactional id x. The topic's default of three replicas does not fit one node.
+    let asked = (0..1000).map(|_| node.call(b"\0\x0a\0\x01\0\0\0\x01\xff\xff\0\x01x\x01"));
+    assert!(asked.flatten().any(|_| is_named()));
+}
+
+#[test]
 fn why_names_the_records_that_an_idle_share_group_has_lost() {
     let topic = "share.coordinator.state.topic";
     let user = User::new(

@@ -12,6 +12,7 @@ use protocol::wire::{UnknownTags, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
+use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
 use crate::gateway::Gateway;
@@ -21,6 +22,15 @@ use crate::replicas::Replicas;
 
 const DAMAGED_MAX: usize = 1_000;
 
+/// The parts of the broker that a report describes.
+pub(crate) struct Sources<'a> {
+    pub gateway: &'a Gateway,
+    pub replicas: &'a Replicas,
+    pub coordinators: &'a Coordinators,
+    pub remote_logs: &'a RemoteLogs,
+    pub topic_creation: &'a AutoTopicCreation,
+}
+
 /// Returns the request's flags if it asks for a report.
 pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
     let tags = call.decode::<DescribeClusterRequest>(body).ok()?.unknown_tags;
@@ -29,15 +39,8 @@ pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
 
 /// Traffic, sizes and the page's address need DESCRIBE on the cluster, as DescribeLogDirs does. A topic or group appears only
 /// with DESCRIBE on it.
-pub(crate) fn handle(
-    call: &Call<'_>,
-    body: &[u8],
-    history: &mut LoadHistory,
-    gateway: &Gateway,
-    replicas: &Replicas,
-    coordinators: &Coordinators,
-    remote_logs: &RemoteLogs,
-) -> Handled {
+pub(crate) fn handle(call: &Call<'_>, body: &[u8], history: &mut LoadHistory, sources: Sources<'_>) -> Handled {
+    let Sources { gateway, replicas, coordinators, remote_logs, topic_creation } = sources;
     let (flags, rights, now_ms) = (requested(call, body).unwrap_or(0), call.rights(), call.world.now.mono_ms);
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
     history.watch(now_ms);
@@ -48,6 +51,7 @@ pub(crate) fn handle(
         report.has_failed_dir = replicas.dirs().offline_count() > 0;
         report.has_unconfirmed_dir = replicas.dirs().unconfirmed_mark().is_some();
         report.has_orphaned_logs = replicas.orphaned_logs() > 0;
+        report.missing_topics = topic_creation.lately_refused(&call.world);
         let sizes = replicas.sizes();
         for dir in replicas.dirs().measured_dirs(call.world.config) {
             let (growth, growth_window_ms) = history.disk_growth(&dir.path);

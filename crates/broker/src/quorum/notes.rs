@@ -110,6 +110,18 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Previous>, image
     }
 }
 
+/// Notes a partition that an existing topic has got. The partitions of one request share an event.
+pub(super) fn add_partition(notes: &mut Vec<Note>, name: &str, number: i32, (offset, at_ms): (Offset, i64)) {
+    match notes.last_mut().filter(|last| last.at_ms == at_ms).map(|last| &mut last.what) {
+        Some(EventKind::PartitionsAdded { topic, count, .. }) if topic == name && *count == number => *count += 1,
+        _ => {
+            let count = number.saturating_add(1);
+            let what = EventKind::PartitionsAdded { topic: name.to_owned(), count_before: number, count };
+            notes.push(Note { what, offset, at_ms });
+        }
+    }
+}
+
 pub(super) fn removed(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<EventKind> {
     let MetadataRecord::RemoveTopic(r) = record else { return None };
     let topic = image.topics.get(&r.topic_id)?;

@@ -1,10 +1,12 @@
 //! Applies committed records to the image, and writes snapshots so that the log before them can be deleted (KIP-630).
 
+use std::collections::BTreeSet;
+
 use metadata::config::NodeConfig;
 use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::time::Now;
-use protocol::wire::EncodeError;
+use protocol::wire::{EncodeError, Uuid};
 use protocol::{LeaderEpoch, Offset};
 use raft::{CommittedRead, FrozenSnapshot, Lineage, OffsetAndEpoch};
 
@@ -27,6 +29,8 @@ pub(super) struct Replay {
     ends_with_batch: bool,
     /// The records of an open metadata transaction (KIP-868). They are applied when it ends.
     transaction: Option<Vec<(Offset, Vec<u8>)>>,
+    /// The topics that the current batch has created. Their partitions get no event.
+    new_topics: BTreeSet<Uuid>,
     /// The records of `bootstrap.checkpoint` or snapshot 0-0, which the first controller of a new cluster writes.
     pub bootstrap: Vec<Vec<u8>>,
     bytes_since_snapshot: u64,
@@ -44,6 +48,7 @@ impl Replay {
             timestamp: -1,
             ends_with_batch: false,
             transaction: None,
+            new_topics: BTreeSet::new(),
             bootstrap,
             bytes_since_snapshot: 0,
             snapshot_due_ms: i64::MAX,
@@ -199,6 +204,7 @@ impl Replay {
         for (offset, record) in first.until(batch.last_offset + 1).zip(&batch.records) {
             self.record(record, Some((offset, batch.append_timestamp)), target)?;
         }
+        self.new_topics.clear();
         self.bytes_since_snapshot += batch.size_bytes as u64;
         self.position = Some(batch.last_offset + 1);
         self.next = batch.last_offset + 1;
@@ -229,7 +235,7 @@ impl Replay {
     }
 
     fn apply(
-        &self,
+        &mut self,
         record: &MetadataRecord<'_>,
         place: Option<(Offset, i64)>,
         target: &mut Target<'_>,
@@ -242,6 +248,16 @@ impl Replay {
         if let Some((offset, at_ms)) = place {
             let what = removed.or_else(|| notes::after(record, before, image));
             notes.extend(what.map(|what| Note { what, offset, at_ms }));
+            match record {
+                MetadataRecord::Topic(r) => drop(self.new_topics.insert(r.topic_id)),
+                MetadataRecord::Partition(r)
+                    if !self.new_topics.contains(&r.topic_id)
+                        && let Some(topic) = image.topics.get(&r.topic_id) =>
+                {
+                    notes::add_partition(notes, &topic.name, r.partition_id, (offset, at_ms));
+                }
+                _ => {}
+            }
         }
         Ok(())
     }

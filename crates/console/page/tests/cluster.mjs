@@ -125,5 +125,5 @@ export async function startCluster(home, base, registryPort) {
   });
   const connected = (line) => `${line} --bootstrap-server 127.0.0.1:${port("plain", 1)}`;
   const startTool = (line) => start(null, connected(line).split(" "), home, "pipe");
-  return { port, page, api, write, startNode, startTool, signal: (id, name) => nodes[id].kill(name), kill: (id) => stop(nodes[id]), tool: (line) => tool(connected(line), home) };
+  return { port, page, api, write, startNode, startTool, signal: (id, name) => nodes[id].kill(name), kill: (id) => stop(nodes[id]), tool: (line, input) => tool(connected(line), home, input) };
 }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 
 import { until } from "./browser.mjs";
-import { stop } from "./cluster.mjs";
+import { call, int, stop } from "./cluster.mjs";
 
 async function lagOf({ api }, name, user) {
   const { lag, is_partial } = (await api("groups", { user })).groups.find((group) => group.name === name);
@@ -39,9 +39,25 @@ export async function unknownLag({ browser, cluster }) {
   await Promise.all(consumers.map((consumer) => stop(consumer)));
 }
 
+export async function lostCommit({ browser, cluster }) {
+  const text = (value) => [int(2, value.length), Buffer.from(value)];
+  // OffsetCommit version 6 commits offset 1 of orders-0 with a leader epoch that the log never had. Only the coordinator accepts it.
+  const partition = [int(4, 0), int(8, 1), int(4, 999), text("")];
+  const frame = Buffer.concat([int(2, 8), int(2, 6), int(4, 1), int(2, -1), text("lost"), int(4, -1), text(""), int(4, 1), text("orders"), int(4, 1), partition].flat(Infinity));
+  await Promise.all([1, 2, 3].map((node) => call(cluster.port("plain", node), frame)));
+  assert.equal((await cluster.api("groups/lost")).partitions[0].unknown, "truncated");
+  const { groups } = await cluster.api("topics/orders/groups?partition=0&offset=0");
+  assert.ok(groups.find((group) => group.name === "lost").is_unknown);
+  await browser.visit(`${cluster.page(1)}#/group/lost`);
+  await browser.says("commit in lost records");
+  await browser.inspect("lost-commit");
+}
+
 export async function frozenBroker({ browser, cluster }) {
   const { api } = cluster;
   cluster.tool("topics --create --topic single --replica-assignment 3");
+  cluster.tool("topics --create --topic thin --replica-assignment 1:3");
+  await api("groups/patient/offsets", { body: { topic: "thin", to: "latest" } });
   await cluster.write("single", 0, [{ value: "waiting" }]);
   await api("groups/lonely/offsets", { body: { topic: "single", to: "latest" } });
   await api("groups/workers/offsets", { body: { topic: "single", to: "earliest" } });
@@ -66,4 +82,11 @@ export async function frozenBroker({ browser, cluster }) {
   await browser.visit(`${cluster.page(1)}#/groups`);
   await browser.says(/lonely\s+single\s+Empty\s+unknown/);
   await browser.inspect("unknown");
+  // The partition is below its minimum ISR, so the high watermark stays.
+  cluster.tool("console-producer --topic thin --request-required-acks 1", "a\nb\n");
+  const [{ end, lag, waiting }] = (await api("groups/patient")).partitions;
+  assert.deepEqual([end, lag, waiting], [0, 2, 2]);
+  await browser.visit(`${cluster.page(1)}#/group/patient`);
+  await browser.says("not replicated");
+  await browser.inspect("waiting");
 }

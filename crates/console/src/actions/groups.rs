@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
 use serde_json::{Value, json};
 use tools::client::groups::Committer;
+use tools::client::lag::Position;
 
 use super::body::{Body, natural};
 use super::{Action, ActionError, Result, UNKNOWN, by_partition, check_results, counted, offsets_at};
 use crate::group_offsets::{Group, load_offsets};
 use crate::groups;
-use crate::lag::Position;
 use crate::load::Survey;
 
 enum ResetTarget {
@@ -108,7 +108,10 @@ fn describe_reset(action: &mut Action<'_>, position: Option<Position>, new: i64,
         position => (position, false),
     };
     let old = position.and_then(Position::offset);
-    if old.is_some_and(|old| old > new) {
+    if old.is_some_and(|old| old > end) {
+        action
+            .warn("The group's offset is beyond the end of the log, so it is unknown which records it has processed.");
+    } else if old.is_some_and(|old| old > new) {
         action.warn("The group will process some records again.");
     } else if may_repeat {
         action

@@ -57,6 +57,9 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     for (key @ (topic, partition), target) in moves {
         let state = action.session.client.metadata.partition(topic, *partition);
         let (current, isr) = state.map(|p| (p.replicas.clone(), p.isr.clone())).unwrap_or_default();
+        if target.is_some() && state.is_some_and(|state| state.leader < 0) {
+            action.warn(format!("{topic}-{partition} has no leader, so nothing is copied until it has one."));
+        }
         let mut original = current.clone();
         match running.get(key) {
             Some(running) => original.retain(|id| !running.adding.contains(id)),

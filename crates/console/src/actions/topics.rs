@@ -125,11 +125,22 @@ pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<S
             action.warn(format!("With this {key}, the brokers may delete records that the topic has now."));
             warn_of_index(action, topic);
         }
+        if *key == "min.insync.replicas" {
+            warn_of_few_replicas(action, topic, &new);
+        }
         if *key == "unclean.leader.election.enable" && !new.trim().eq_ignore_ascii_case("false") {
             action.warn("A replica that lacks acknowledged records may become the leader, at once if there is none.");
         }
     }
     Ok(format!("This changes {} of {topic}.", counted(wanted.len(), "setting")))
+}
+
+fn warn_of_few_replicas(action: &mut Action<'_>, topic: &str, min_isr: &str) {
+    let partitions = action.session.client.metadata.topics.get(topic).into_iter().flat_map(|t| t.partitions.values());
+    let fewest = partitions.map(|partition| partition.replicas.len()).min();
+    if let Some(fewest) = fewest.filter(|fewest| min_isr.trim().parse().is_ok_and(|min: usize| min > *fewest)) {
+        action.warn(format!("The topic has only {}, so a write needs no more than that.", counted(fewest, "replica")));
+    }
 }
 
 fn alter_configs(action: &mut Action<'_>, topic: &str, wanted: &[(&str, Option<&str>)]) -> Result<()> {
@@ -179,7 +190,7 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     action.require_confirmation(topic, "this deletes the topic's records")?;
     let partitions = action.partitions(topic, None)?;
     let logs = offsets::bounds_and_waiting(action.session, [topic]);
-    let records: i64 = logs.values().map(|(offsets, waiting)| offsets.end - offsets.start + waiting).sum();
+    let records: i64 = logs.values().map(|log| log.records()).sum();
     let is_counted = logs.len() >= partitions.len();
     if !action.is_dry_run {
         action.session.client.delete_topic(topic)?;
@@ -197,7 +208,7 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
 fn warn_of_waiting_records(action: &mut Action<'_>, topic: &str, partitions: &[i32]) {
     let logs = offsets::bounds_and_waiting(action.session, [topic]);
     let listed = partitions.iter().filter_map(|partition| logs.get(&(topic.to_owned(), *partition)));
-    let waiting = listed.map(|(_, waiting)| *waiting as usize).fold(0, usize::saturating_add);
+    let waiting = listed.map(|log| log.waiting as usize).fold(0, usize::saturating_add);
     if waiting > 0 {
         action.warn(format!("This keeps {} that the followers have not copied yet.", counted(waiting, "newer record")));
     }

@@ -77,11 +77,11 @@ impl<'a> Frame<'a> {
 pub fn schema_header<'a>(record: &Record<'a>, is_key: bool) -> Result<Option<Cow<'a, [u8]>>, &'static str> {
     let (confluent, apicurio): (&[u8], &[u8]) =
         if is_key { (b"__key_schema_id", b"apicurio.key.") } else { (b"__value_schema_id", b"apicurio.value.") };
-    let (mut id, mut content_id, mut has_global_id) = (None, None, false);
+    let (mut id, mut content_id, mut has_other_id) = (None, None, false);
     for (name, value) in record.headers.clone() {
         match name.strip_prefix(apicurio) {
             Some(b"contentId") => content_id = value,
-            Some(b"globalId") => has_global_id = true,
+            Some(b"globalId" | b"artifactId" | b"contentHash") => has_other_id = true,
             Some(b"encoding") if value == Some(b"JSON") => return Ok(None),
             _ if name == confluent => id = value,
             _ => {}
@@ -95,7 +95,7 @@ pub fn schema_header<'a>(record: &Record<'a>, is_key: bool) -> Result<Option<Cow
             let id = id.try_into().map(i32::from_be_bytes).ok().filter(|id| *id > 0).ok_or(INVALID)?;
             Ok(Some(SchemaId::Number(id).to_bytes().into()))
         }
-        _ if has_global_id => Err("a header has a global id of Apicurio, and only content ids are supported"),
+        _ if has_other_id => Err("an Apicurio header names the schema, but only content ids are supported"),
         _ => Ok(None),
     }
 }

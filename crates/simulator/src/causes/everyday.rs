@@ -65,6 +65,7 @@ const CASES: &[Case] = &[
         about: topic,
         expected: &[
             "t-0 is being reassigned",
+            "Before, its replicas were on brokers 1 and 2.",
             "broker 3 copies t-0 from offset 8",
             "t-0 was reassigned to brokers 1 and 3",
         ],

@@ -8,6 +8,7 @@ use protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartiti
 
 use super::consumer::TopicPartition;
 use super::groups::Committed;
+use super::lag::{Doubt, NO_OFFSETS};
 use super::{Client, Metadata, Target};
 
 /// A request names one epoch of each partition. Further epochs than this stay unknown.
@@ -61,13 +62,13 @@ impl CommitCheck {
         Some(ends)
     }
 
-    /// Returns `None` if the leader has not answered.
-    pub fn is_truncated(&self, ends: &EpochEnds, key: &TopicPartition, commit: Committed) -> Option<bool> {
+    /// Returns why the commit gives no lag.
+    pub fn doubt(&self, ends: &EpochEnds, key: &TopicPartition, commit: Committed) -> Option<Doubt> {
         let has_epoch = |epochs: &Epochs| epochs.get(key).is_some_and(|all| all.contains(&commit.leader_epoch));
-        if !self.by_leader.values().any(has_epoch) {
-            return Some(false);
+        match ends.get(&(key.clone(), commit.leader_epoch)) {
+            Some(answer) => (!fits_log(commit, *answer)).then_some(Doubt::Truncated),
+            None => self.by_leader.values().any(has_epoch).then_some(NO_OFFSETS),
         }
-        ends.get(&(key.clone(), commit.leader_epoch)).map(|answer| !fits_log(commit, *answer))
     }
 }
 

@@ -12,6 +12,7 @@ pub mod consumer;
 mod coordinator_lists;
 mod error;
 pub mod groups;
+pub mod lag;
 mod list_offsets;
 pub mod member;
 pub mod membership;

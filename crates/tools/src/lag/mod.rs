@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 
 use crate::argparse::{Parsed, Program, flag, value};
 use crate::bootstrap;
+use crate::client::lag::Lag;
 use crate::terminal::{Terminal, printable};
 use crate::why::named;
 pub(crate) use survey::share_losses;
-use survey::{GroupLag, Lag, PartitionLag};
+use survey::{GroupLag, PartitionLag};
 
 pub(crate) const PROGRAM: Program = Program {
     name: "lag",
@@ -71,7 +72,7 @@ fn or_dash(value: Option<impl ToString>) -> String {
 /// Returns the reasons why the total is unknown.
 fn reasons(group: &GroupLag) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for reason in group.partitions.iter().filter_map(|partition| partition.lag.reason()) {
+    for reason in group.partitions.iter().filter_map(PartitionLag::reason) {
         *counts.entry(reason).or_default() += 1;
     }
     let all = group.partitions.len();
@@ -93,11 +94,11 @@ fn print_partitions(group: &GroupLag, terminal: &mut Terminal<'_>) {
     let (name, total) = (&group.name, total_text(group));
     terminal.row(format_args!("The lag of {name}{} is {total}{gap}.", about.unwrap_or_default()));
     let row = |row: &PartitionLag| {
-        let lag = row.lag.count().map_or_else(|| "unknown".to_owned(), |lag| lag.to_string());
+        let lag = row.count().map_or_else(|| "unknown".to_owned(), |lag| lag.to_string());
         let note = match row.lag {
             Lag::Overtaken { deleted, left } => format!("{deleted} offsets were deleted unread, and {left} remain"),
             Lag::Known(_) if row.waiting > 0 => format!("{} of them are not replicated yet", row.waiting),
-            _ => row.lag.reason().unwrap_or_default().to_owned(),
+            _ => row.reason().unwrap_or_default().to_owned(),
         };
         let (partition, clients) = (or_dash(row.partition), Some(row.clients.join(",")).filter(|all| !all.is_empty()));
         vec![row.topic.clone(), partition, or_dash(row.offset), or_dash(row.end), lag, or_dash(clients), note]
@@ -130,9 +131,9 @@ fn to_json(group: &GroupLag) -> Value {
             "offset": row.offset,
             "start": row.start,
             "end": row.end,
-            "lag": row.lag.count(),
+            "lag": row.count(),
             "waiting": row.waiting,
-            "unknown": row.lag.reason(),
+            "unknown": row.reason(),
             "clients": row.clients,
         })
     };

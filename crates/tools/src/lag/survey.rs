@@ -6,16 +6,14 @@ use std::time::Duration;
 use protocol::error::ErrorCode;
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
-use crate::client::groups::{Committed, GroupDescription, OFFSETS_TOPIC, lacks_assignments};
+use crate::client::groups::{GroupDescription, OFFSETS_TOPIC, lacks_assignments};
+use crate::client::lag::{Doubt, Lag, LogRange, NO_OFFSETS, Position, Positions, commits};
 use crate::client::visibility::Visibility;
 use crate::client::{Client, ClientError, CommitCheck, OffsetQuery, Topics};
 use crate::props::Props;
 
 /// A person waits for the answer, and "unknown" is one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-const COORDINATOR_ERROR: &str = "the coordinator reports an error";
-const NO_OFFSETS: &str = "the leader reports no offsets";
 
 pub struct Survey {
     pub groups: Vec<GroupLag>,
@@ -48,73 +46,34 @@ pub struct PartitionLag {
     pub clients: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lag {
-    Known(i64),
-    /// The log starts after the group's offset.
-    Overtaken {
-        deleted: i64,
-        left: i64,
-    },
-    Unknown(&'static str),
-}
-
-impl Lag {
-    fn of(position: Option<Position>, range: Result<LogRange, &'static str>) -> Lag {
-        let LogRange { start, end, waiting } = match range {
-            Ok(range) => range,
-            Err(reason) => return Lag::Unknown(reason),
-        };
-        let with_waiting = |count: i64| count.saturating_add(waiting);
-        match position {
-            // The partition has never had a record.
-            None if end == 0 && waiting == 0 => Lag::Known(0),
-            None => Lag::Unknown("no committed offset"),
-            Some(at) if at.offset > end => Lag::Unknown("the offset is beyond the end of the log"),
-            // A share group's stored start offset can lie before records that it has finished.
-            Some(Position { share_lag: Some(Lag::Known(0)), .. }) => Lag::Known(waiting),
-            Some(at) if at.offset < start => match (at.share_lag, (end - start).max(0)) {
-                (None, left) => Lag::Overtaken { deleted: start - at.offset, left: with_waiting(left) },
-                (Some(Lag::Known(count)), left) if count > left => {
-                    Lag::Overtaken { deleted: count - left, left: with_waiting(left) }
-                }
-                _ => Lag::Unknown("records may have been deleted unread"),
-            },
-            Some(Position { share_lag: Some(Lag::Known(count)), .. }) => Lag::Known(with_waiting(count)),
-            Some(Position { share_lag: Some(lag), .. }) => lag,
-            Some(at) => Lag::Known(with_waiting(end - at.offset)),
-        }
+impl PartitionLag {
+    pub fn count(&self) -> Option<i64> {
+        if let Lag::Known(count) = self.lag { Some(count) } else { None }
     }
 
-    pub fn count(self) -> Option<i64> {
-        if let Lag::Known(count) = self { Some(count) } else { None }
-    }
-
-    pub fn reason(self) -> Option<&'static str> {
-        match self {
-            Lag::Known(_) => None,
-            Lag::Overtaken { .. } => Some("records were deleted unread"),
-            Lag::Unknown(reason) => Some(reason),
-        }
+    /// Returns why there is no count.
+    pub fn reason(&self) -> Option<&'static str> {
+        Some(match self.lag {
+            Lag::Known(_) => return None,
+            Lag::Overtaken { .. } => "records were deleted unread",
+            Lag::MaybeOvertaken { .. } => "records may have been deleted unread",
+            Lag::Unknown(Doubt::Unavailable(reason)) => reason,
+            Lag::Unknown(Doubt::NoCommit) => "no committed offset",
+            Lag::Unknown(Doubt::BeyondEnd) => "the offset is beyond the end of the log",
+            Lag::Unknown(Doubt::Truncated) => "the commit refers to records that the log has lost",
+        })
     }
 }
 
 impl GroupLag {
     pub fn total(&self) -> Option<i64> {
-        let is_known = self.gap.is_none() && self.partitions.iter().all(|row| row.lag.count().is_some());
+        let is_known = self.gap.is_none() && self.partitions.iter().all(|row| row.count().is_some());
         is_known.then(|| self.known_sum())
     }
 
     pub fn known_sum(&self) -> i64 {
-        self.partitions.iter().filter_map(|row| row.lag.count()).fold(0, i64::saturating_add)
+        self.partitions.iter().filter_map(PartitionLag::count).fold(0, i64::saturating_add)
     }
-}
-
-#[derive(Clone, Copy)]
-struct Position {
-    offset: i64,
-    /// A share group acknowledges records out of order, so only its coordinator knows the lag.
-    share_lag: Option<Lag>,
 }
 
 /// A group's state, as its coordinator reports it.
@@ -123,19 +82,9 @@ struct GroupState {
     /// The partitions are still missing.
     summary: GroupLag,
     topics: BTreeSet<String>,
-    positions: BTreeMap<TopicPartition, Position>,
-    commits: BTreeMap<TopicPartition, Committed>,
-    /// The reasons why the lag of these partitions is unknown.
-    failed: BTreeMap<TopicPartition, &'static str>,
+    positions: Positions,
+    doubts: BTreeMap<TopicPartition, Doubt>,
     clients: BTreeMap<TopicPartition, Vec<String>>,
-}
-
-#[derive(Clone, Copy)]
-struct LogRange {
-    start: i64,
-    /// The high watermark.
-    end: i64,
-    waiting: i64,
 }
 
 type Ranges = BTreeMap<TopicPartition, LogRange>;
@@ -168,7 +117,7 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
         states.push(state);
     }
     // The ends are read after the offsets, so an active group is never ahead of them.
-    let ranges = ranges(&mut client, &states).map_err(text)?;
+    let ranges = ranges(&mut client, states.iter().flat_map(|state| &state.topics)).map_err(text)?;
     for state in states.iter_mut().filter(|state| state.summary.kind == Some("share") && !state.positions.is_empty()) {
         state.confirm_share_lags(&mut client, &ranges);
     }
@@ -178,19 +127,22 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
 }
 
 fn check_commits(client: &mut Client, states: &mut [GroupState], ranges: &Ranges) {
-    let commits = states.iter().flat_map(|state| &state.commits).filter(|(key, _)| ranges.contains_key(*key));
-    let check = CommitCheck::new(&client.metadata, commits.map(|(key, commit)| (key, *commit)));
+    let all = states.iter().flat_map(|state| commits(&state.positions));
+    let check = CommitCheck::new(&client.metadata, all.filter(|(key, _)| ranges.contains_key(*key)));
     let ends = check.leaders().into_iter().filter_map(|leader| check.ask(client, leader)).flatten().collect();
     for state in states {
-        for (key, commit) in &state.commits {
-            let reason = match check.is_truncated(&ends, key, *commit) {
-                Some(false) => continue,
-                Some(true) => "the commit refers to records that the log has lost",
-                None => NO_OFFSETS,
-            };
-            state.failed.insert(key.clone(), reason);
-        }
+        let doubt = |(key, commit)| Some((TopicPartition::clone(key), check.doubt(&ends, key, commit)?));
+        state.doubts = commits(&state.positions).filter_map(doubt).collect();
     }
+}
+
+fn share_positions(client: &mut Client, group: &str) -> Result<Positions, ClientError> {
+    let (offsets, failed) = client.share_offsets_and_failures(group)?;
+    let known = offsets.into_iter().map(|(key, found)| {
+        let shared = found.start_offset.map(|start_offset| Position::Shared { start_offset, lag: found.lag });
+        (key, shared.unwrap_or(Position::Uncommitted))
+    });
+    Ok(known.chain(failed.into_iter().map(|key| (key, Position::Unavailable))).collect())
 }
 
 fn is_not_found(error: &ClientError) -> bool {
@@ -228,38 +180,19 @@ impl GroupState {
         if described.as_ref().is_err_and(|error| error.code() != Some(ErrorCode::TopicAuthorizationFailed)) {
             return described;
         }
-        if self.summary.kind == Some("share") {
-            self.read_share_offsets(client, &name)?;
-        } else {
-            for (key, committed) in client.committed(&name, None)? {
-                self.topics.insert(key.0.clone());
-                self.positions.insert(key.clone(), Position { offset: committed.offset, share_lag: None });
-                self.commits.insert(key, committed);
-            }
-        }
+        self.positions = match self.summary.kind {
+            Some("share") => share_positions(client, &name)?,
+            _ => client.committed(&name, None)?.into_iter().map(|(key, at)| (key, Position::Committed(at))).collect(),
+        };
+        self.topics.extend(self.positions.keys().map(|(topic, _)| topic.clone()));
         described
     }
 
-    fn read_share_offsets(&mut self, client: &mut Client, group: &str) -> Result<(), ClientError> {
-        let (offsets, failed) = client.share_offsets_and_failures(group)?;
-        self.topics.extend(failed.iter().map(|(topic, _)| topic.clone()));
-        self.failed.extend(failed.into_iter().map(|key| (key, COORDINATOR_ERROR)));
-        for (key, found) in offsets {
-            self.topics.insert(key.0.clone());
-            let share_lag = Some(found.lag.map_or(Lag::Unknown("the coordinator reports no lag"), Lag::Known));
-            self.positions.extend(found.start_offset.map(|offset| (key, Position { offset, share_lag })));
-        }
-        Ok(())
-    }
-
-    /// Records that were committed after the coordinator's answer and before `ranges` were read count in neither. A second answer has them.
     fn confirm_share_lags(&mut self, client: &mut Client, ranges: &Ranges) {
-        let (later, _) = client.share_offsets_and_failures(&self.summary.name).unwrap_or_default();
+        let later = share_positions(client, &self.summary.name).unwrap_or_default();
         for (key, position) in &mut self.positions {
-            let (Some(Lag::Known(count)), Some(range)) = (&mut position.share_lag, ranges.get(key)) else { continue };
-            match later.get(key).and_then(|offset| offset.lag) {
-                Some(lag) => *count = (*count).max((lag - range.waiting).min(range.end - range.start)),
-                None => drop(self.failed.insert(key.clone(), COORDINATOR_ERROR)),
+            if let Some(range) = ranges.get(key) {
+                *position = position.confirmed_by(later.get(key).copied(), *range);
             }
         }
     }
@@ -327,31 +260,33 @@ impl GroupState {
             let known = client.metadata.topics.get(&topic);
             let partitions: Vec<i32> = known.into_iter().flat_map(|known| known.partitions.keys().copied()).collect();
             if partitions.is_empty() {
-                let lag = Lag::Unknown(match known.map(|known| known.error) {
+                let lag = Lag::Unknown(Doubt::Unavailable(match known.map(|known| known.error) {
                     Some(ErrorCode::TopicAuthorizationFailed) => "you may not describe the topic",
                     _ if client.metadata.is_missing(&topic) => "the topic does not exist",
                     _ => "the topic has no metadata",
-                });
+                }));
                 let (partition, offset, start, end, waiting, clients) = Default::default();
                 let row = PartitionLag { topic: topic.clone(), partition, offset, start, end, waiting, lag, clients };
                 self.summary.partitions.push(row);
             }
             for partition in partitions {
                 let key = (topic.clone(), partition);
-                let (position, range) = (self.positions.get(&key).copied(), ranges.get(&key).copied());
-                let has_leader = client.metadata.leader(&topic, partition).is_some();
-                let why = if has_leader { NO_OFFSETS } else { "the partition is offline" };
+                let position = self.positions.get(&key).copied().unwrap_or(Position::Uncommitted);
+                let range = ranges.get(&key).copied();
+                let lag = match (range, self.doubts.get(&key)) {
+                    (Some(_), Some(doubt)) => Lag::Unknown(*doubt),
+                    (Some(range), None) => position.lag(range),
+                    (None, _) if client.metadata.leader(&topic, partition).is_some() => Lag::Unknown(NO_OFFSETS),
+                    (None, _) => Lag::Unknown(Doubt::Unavailable("the partition is offline")),
+                };
                 self.summary.partitions.push(PartitionLag {
                     topic: topic.clone(),
                     partition: Some(partition),
-                    offset: position.map(|position| position.offset),
+                    offset: position.offset(),
                     start: range.map(|range| range.start),
                     end: range.map(|range| range.end),
                     waiting: range.map_or(0, |range| range.waiting),
-                    lag: match (range, self.failed.get(&key)) {
-                        (Some(_), Some(reason)) => Lag::Unknown(reason),
-                        _ => Lag::of(position, range.ok_or(why)),
-                    },
+                    lag,
                     clients: self.clients.remove(&key).unwrap_or_default(),
                 });
             }
@@ -361,9 +296,8 @@ impl GroupState {
 }
 
 /// Returns the start and the end of each partition whose leader reports both.
-fn ranges(client: &mut Client, states: &[GroupState]) -> Result<Ranges, ClientError> {
-    let topics: BTreeSet<&str> = states.iter().flat_map(|state| &state.topics).map(String::as_str).collect();
-    let topics: Vec<&str> = topics.into_iter().collect();
+fn ranges<'a>(client: &mut Client, topics: impl Iterator<Item = &'a String>) -> Result<Ranges, ClientError> {
+    let topics = Vec::from_iter(BTreeSet::from_iter(topics.map(String::as_str)));
     client.refresh("describeTopics", Topics::Named(&topics), false)?;
     let mut wanted = Vec::new();
     for topic in topics {
@@ -375,7 +309,7 @@ fn ranges(client: &mut Client, states: &[GroupState]) -> Result<Ranges, ClientEr
     let queries = OffsetQuery::by_leader(&client.metadata, starts.keys().map(|(topic, number)| (&**topic, *number)));
     let log_ends: BTreeMap<_, _> = queries.values().filter_map(|query| query.log_ends(client)).flatten().collect();
     let range = |(key, end): (TopicPartition, i64)| {
-        let range = LogRange { start: *starts.get(&key)?, end, waiting: (log_ends.get(&key)? - end).max(0) };
+        let range = LogRange::new(*starts.get(&key)?, end, *log_ends.get(&key)?);
         Some((key, range))
     };
     Ok(offsets(client, log_ends.keys().cloned().collect(), LATEST).into_iter().filter_map(range).collect())
@@ -390,45 +324,11 @@ fn offsets(client: &mut Client, keys: Vec<TopicPartition>, timestamp: i64) -> BT
 /// Returns the partitions in which a share group has lost unfinished records, with a lower bound of their number. The group's
 /// leaders notice that only when a member fetches.
 pub fn share_losses(client: &mut Client, group: &str) -> Result<Vec<(TopicPartition, i64)>, ClientError> {
-    let mut state = GroupState::default();
-    state.read_share_offsets(client, group)?;
-    let ranges = ranges(client, std::slice::from_ref(&state))?;
-    let loss = |(key, position): (TopicPartition, Position)| match Lag::of(Some(position), Ok(*ranges.get(&key)?)) {
+    let positions = share_positions(client, group)?;
+    let ranges = ranges(client, positions.keys().map(|(topic, _)| topic))?;
+    let loss = |(key, position): (TopicPartition, Position)| match position.lag(*ranges.get(&key)?) {
         Lag::Overtaken { deleted, .. } => Some((key, deleted)),
         _ => None,
     };
-    Ok(state.positions.into_iter().filter_map(loss).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lag_is_known_only_inside_the_log() {
-        let log = |start, end| Ok(LogRange { start, end, waiting: 0 });
-        let at = |offset| Some(Position { offset, share_lag: None });
-        assert_eq!(Lag::of(at(7), log(5, 10)), Lag::Known(3));
-        assert_eq!(Lag::of(None, log(0, 0)), Lag::Known(0));
-        assert_eq!(Lag::of(at(2), log(10, 10)), Lag::Overtaken { deleted: 8, left: 0 });
-        let shared = Some(Position { offset: 7, share_lag: Some(Lag::Known(1)) });
-        assert_eq!(Lag::of(shared, log(5, 10)), Lag::Known(1));
-        // Ten records after the stored start offset are finished.
-        let stale = Some(Position { offset: 0, share_lag: Some(Lag::Known(10)) });
-        assert_eq!(Lag::of(stale, log(18, 20)), Lag::Overtaken { deleted: 8, left: 2 });
-        assert!(matches!(Lag::of(stale, log(10, 20)), Lag::Unknown(_)));
-        for (position, range) in [(None, log(10, 10)), (at(11), log(5, 10)), (at(7), Err("offline")), (shared, Err(""))]
-        {
-            assert_eq!(Lag::of(position, range).count(), None);
-        }
-    }
-
-    #[test]
-    fn a_lag_includes_the_records_that_wait_for_followers() {
-        let log = |end| Ok(LogRange { start: 0, end, waiting: 5 });
-        for share_lag in [None, Some(Lag::Known(0))] {
-            assert_eq!(Lag::of(Some(Position { offset: 7, share_lag }), log(7)), Lag::Known(5));
-        }
-        assert_eq!(Lag::of(None, log(0)).count(), None);
-    }
+    Ok(positions.into_iter().filter_map(loss).collect())
 }
