@@ -19,6 +19,7 @@ jobs:
         with:
           fetch-depth: 0 # The stage lint asks Git which files are new.
       - run: rustup update stable && rustup default stable
+      - uses: mamba-org/setup-micromamba@v2 # The stages deny and stores install programs from conda-forge.
       # The script installs Debian packages, and some stages create namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run
   macos:

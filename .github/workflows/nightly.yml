@@ -19,4 +19,5 @@ jobs:
         with:
           fetch-depth: 0
       - run: rustup update stable && rustup default stable
+      - uses: mamba-org/setup-micromamba@v2 # The stages deny and stores install programs from conda-forge.
       - run: sudo --preserve-env env "PATH=$PATH" .ci/nightly ${{ matrix.part }}

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
 use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use metadata::config::DynamicConfigs;
-use metadata::controller::DamagedPeers;
 use metadata::image::ConfigResource;
 use protocol::codec::decode_all;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -17,6 +16,7 @@ use protocol::time::Now;
 use protocol::{NodeId, PartitionKey};
 
 use crate::links::Outgoing;
+use crate::replicas::Replicas;
 use crate::settings;
 use crate::world::World;
 
@@ -52,7 +52,7 @@ pub(crate) enum Progress {
 }
 
 impl StopCheck {
-    pub fn poll(&mut self, damaged: &DamagedPeers, world: &World<'_>) -> Progress {
+    pub fn poll(&mut self, replicas: &Replicas, world: &World<'_>) -> Progress {
         let (node, now_ms) = (world.config.node_id, world.now.mono_ms);
         if self.next_description_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
             self.asked_ms = Some(now_ms);
@@ -63,7 +63,7 @@ impl StopCheck {
         }
         match (&self.quorum, self.asked_ms) {
             (Some(quorum), _) if now_ms - self.answered_ms <= FRESH_MS => {
-                let verdict = judge(&self.facts(quorum, damaged, world));
+                let verdict = judge(&self.facts(quorum, replicas, world));
                 // The next question may follow the stop of another node, so it gets a new check.
                 *self = StopCheck::default();
                 Progress::Done(verdict)
@@ -133,7 +133,7 @@ impl StopCheck {
     fn facts(
         &self,
         (voters, caught_up): &(Vec<i32>, Vec<i32>),
-        damaged: &DamagedPeers,
+        replicas: &Replicas,
         world: &World<'_>,
     ) -> ClusterState {
         let node = world.config.node_id;
@@ -174,7 +174,8 @@ impl StopCheck {
         };
         let gap = |id| self.gap(id, defaults.get(&id) == Some(&None));
         ClusterState {
-            damaged_replicas: damaged.0.iter().filter_map(named).collect(),
+            damaged_replicas: replicas.damaged_peers().0.iter().filter_map(named).collect(),
+            short_followers: replicas.short_followers(world).collect(),
             node: node.0,
             is_known: true,
             partitions,

@@ -103,6 +103,10 @@ impl<'a> Viewer<'a> {
         self.may(&[DescribeTopic(topic)])
     }
 
+    fn may_see_log(&mut self, event: &EventKind) -> bool {
+        event.replica().is_some_and(|(topic, _)| self.may_see(topic))
+    }
+
     /// Returns whether the user may see the event, and replaces the fields that need more.
     fn redact(&mut self, event: &mut EventKind) -> bool {
         use EventKind::*;
@@ -131,15 +135,13 @@ impl<'a> Viewer<'a> {
             MirrorChanged { topic, .. } | MirrorCondition { topic, .. } => topic.is_empty() || self.may_see(topic),
             RemoteTrouble { .. } => self.redact_settings(event),
             PartitionChanged { topic, .. } | PartitionsAdded { topic, .. } => self.may_see(topic),
-            RecordsDeleted { topic, .. } => self.may_see(topic),
+            RecordsDeleted { topic, .. } | ShortFollower { topic, .. } => self.may_see(topic),
             FellBehind { topic, .. } | NoLeader { topic, .. } | NoReplicaOnline { topic, .. } => self.may_see(topic),
-            PartitionEnd { topic, .. } | Truncated { topic, .. } | OldLogKept { topic, .. } => self.may_see(topic),
-            ExpiredEarly { topic, .. } | DamagedReplica { topic, .. } => self.may_see(topic),
-            Quarantined { topic, .. } | QuarantineEvicted { topic, .. } => self.may_see(topic),
-            ReplicaDamaged { topic, .. } | ReplicasDiffer { topic, .. } => self.may_see(topic),
-            RangeDamaged { topic, .. } | RangeRepaired { topic, .. } => self.may_see(topic),
-            RangeUnrepaired { topic, .. } | SegmentUnreadable { topic, .. } => self.may_see(topic),
-            RecordsLost { topic, .. } | RecordsInDoubt { topic, .. } => self.may_see(topic),
+            PartitionEnd { topic, .. } | DamagedReplica { topic, .. } => self.may_see(topic),
+            Truncated { .. } | OldLogKept { .. } | ExpiredEarly { .. } | RecordsLost { .. } => self.may_see_log(event),
+            Quarantined { .. } | QuarantineEvicted { .. } | SegmentUnreadable { .. } => self.may_see_log(event),
+            RangeDamaged { .. } | RangeRepaired { .. } | RangeUnrepaired { .. } => self.may_see_log(event),
+            ReplicaDamaged { .. } | ReplicasDiffer { .. } | RecordsInDoubt { .. } => self.may_see_log(event),
             ReplicaOffline { topic, error, .. } => self.may_see(topic) && self.hide_partition_names(error),
             UnderMinIsr { topic, min_isr, .. } => {
                 self.may_see(topic) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])

@@ -43,6 +43,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         scope.leaderless(),
         scope.under_min_isr(),
         scope.damaged_replicas(),
+        scope.short_followers(),
         remote_problems,
         remote_backlogs,
         crate::mirrors::diagnose(all, &covers),
@@ -234,6 +235,26 @@ impl Scope<'_> {
             })
         };
         self.all.iter().filter_map(line).collect()
+    }
+
+    fn short_followers(&self) -> Vec<String> {
+        let mut by_broker: BTreeMap<i32, Vec<String>> = BTreeMap::new();
+        for entry in self.all {
+            if let EventKind::ShortFollower { topic, partition, broker } = &entry.event.kind
+                && [entry.node, *broker].iter().any(|node| self.covers(*node, topic, Some(*partition)))
+            {
+                by_broker.entry(*broker).or_default().push(format!("{topic}-{partition}"));
+            }
+        }
+        let line = |(broker, names): (i32, Vec<String>)| {
+            format!(
+                "Now broker {broker} lacks records of {} that the leader's retention keeps, and they leave the log if it \
+                 is elected. Compare the brokers' clocks and retention settings. To copy the records again, reassign the \
+                 partitions away from broker {broker} and back.",
+                abbreviated(&names)
+            )
+        };
+        by_broker.into_iter().map(line).collect()
     }
 
     fn under_min_isr(&self) -> Vec<String> {

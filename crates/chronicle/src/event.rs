@@ -173,6 +173,8 @@ events! {
     }
     /// The node has more partitions or groups than one answer covers.
     ReportTruncated = 111 { has_more_groups: bool }
+    /// The node leads the partition. The in-sync follower on `broker` has deleted records that the node's retention keeps.
+    ShortFollower = 112 { topic: String, partition: i32, broker: i32 }
     /// The node has a replica of a partition without a leader. `eligible` are the replicas that are known to be complete, and
     /// `absent` are those that are down or offline.
     NoLeader = 117 { topic: String, partition: i32, eligible: Vec<i32>, absent: Vec<i32> }

@@ -39,6 +39,8 @@ pub struct LoadReport {
     pub has_orphaned_logs: bool,
     /// The internal topics that clients have lately needed and that cannot be created.
     pub missing_topics: Vec<String>,
+    /// The first of the broker's [`crate::EventKind::ShortFollower`]s, as topic, partition and broker.
+    pub short_followers: Vec<(String, i32, i32)>,
 }
 
 /// A tiered partition that the broker leads.
@@ -195,6 +197,10 @@ impl LoadReport {
         w.bool(self.has_unconfirmed_dir);
         w.bool(self.has_orphaned_logs);
         write_list(&mut w, &self.missing_topics, |w, topic| w.string(true, topic));
+        write_list(&mut w, &self.short_followers, |w, (topic, partition, broker)| {
+            w.string(true, topic);
+            [*partition, *broker].into_iter().for_each(|number| w.i32(number));
+        });
         w.finish_inline().unwrap_or_default()
     }
 
@@ -237,6 +243,10 @@ impl LoadReport {
             has_unconfirmed_dir: !r.rest().is_empty() && r.bool()?,
             has_orphaned_logs: !r.rest().is_empty() && r.bool()?,
             missing_topics: if r.rest().is_empty() { Vec::new() } else { read_list(r, text)? },
+            short_followers: match r.rest() {
+                [] => Vec::new(),
+                _ => read_list(r, |r| Ok((text(r)?, r.i32()?, r.i32()?)))?,
+            },
         })
     }
 }
@@ -273,6 +283,7 @@ mod tests {
             has_failed_dir: false,
             has_unconfirmed_dir: false,
             has_orphaned_logs: true,
+            short_followers: vec![("t".into(), 3, 2)],
             missing_topics: vec!["__consumer_offsets".into()],
             remote_problems: vec!["slow".into()],
             tiered: vec![TieredLoad {
@@ -293,7 +304,8 @@ mod tests {
         // Some prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        let flagged = LoadReport { missing_topics: Vec::new(), ..report };
+        let recent = LoadReport { short_followers: Vec::new(), ..report };
+        let flagged = LoadReport { missing_topics: Vec::new(), ..recent.clone() };
         let unflagged = LoadReport { has_orphaned_logs: false, ..flagged.clone() };
         let untiered = LoadReport { tiered: Vec::new(), ..unflagged.clone() };
         let old = LoadReport { remote_problems: Vec::new(), ..untiered.clone() };
@@ -308,7 +320,8 @@ mod tests {
                 untiered,
                 unflagged.clone(),
                 unflagged,
-                flagged
+                flagged,
+                recent
             ]
         );
     }

@@ -34,6 +34,8 @@ pub struct ClusterState {
     pub offline_replicas: BTreeSet<(String, i32, i32)>,
     /// The replicas whose logs are damaged, in the same form.
     pub damaged_replicas: BTreeSet<(String, i32, i32)>,
+    /// The followers that have deleted records which the node keeps as their leader, in the same form.
+    pub short_followers: BTreeSet<(String, i32, i32)>,
     /// A sentence for each part of the state that could not be read.
     pub gaps: Vec<String>,
 }
@@ -120,7 +122,8 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
         verdict.quorum = Some((left, majority));
     }
     let objections = [&verdict.offline, &verdict.under_min_isr, &verdict.awaiting, &verdict.only_damaged];
-    let is_needed = objections.iter().any(|all| !all.is_empty()) || verdict.quorum.is_some();
+    let is_needed =
+        objections.iter().any(|all| !all.is_empty()) || verdict.quorum.is_some() || !cluster.short_followers.is_empty();
     verdict.is_unknown = !is_needed && !cluster.gaps.is_empty();
     verdict.may_stop = !is_needed && !verdict.is_unknown;
     verdict.lines = lines(&verdict, cluster, lacks_spare_replica, out_of_sync);
@@ -166,12 +169,6 @@ fn lines(
         return out;
     }
     let mut out = vec![format!("no: node {node} is needed now")];
-    let named = |partitions: &[(String, i32)]| {
-        let names: Vec<String> =
-            partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
-        let noun = if names.len() == 1 { "partition" } else { "partitions" };
-        (format!("{} {noun}", names.len()), abbreviated(&names))
-    };
     if !verdict.offline.is_empty() {
         let (count, names) = named(&verdict.offline);
         out.push(format!("{count} would be offline because no other replica is in sync: {names}"));
@@ -190,6 +187,7 @@ fn lines(
         let (count, names) = named(&verdict.only_damaged);
         out.push(format!("{count} would have only damaged in-sync replicas; they need a repair first: {names}"));
     }
+    out.extend(short_follower_lines(&cluster.short_followers).into_iter().flatten());
     if let Some((left, majority)) = verdict.quorum {
         let left = if left == 1 { "1 controller".to_owned() } else { format!("{left} controllers") };
         out.push(format!(
@@ -214,6 +212,24 @@ fn lines(
         }
     }
     out
+}
+
+/// Returns the count with its noun, and the first names.
+fn named(partitions: &[(String, i32)]) -> (String, String) {
+    let names: Vec<String> = partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
+    let noun = if names.len() == 1 { "partition" } else { "partitions" };
+    (format!("{} {noun}", names.len()), abbreviated(&names))
+}
+
+fn short_follower_lines(followers: &BTreeSet<(String, i32, i32)>) -> Option<[String; 2]> {
+    let (.., broker) = followers.first()?;
+    let mut partitions = Vec::from_iter(followers.iter().map(|(topic, number, _)| (topic.clone(), *number)));
+    partitions.dedup();
+    let (count, names) = named(&partitions);
+    Some([
+        format!("{count} could lose records that an in-sync follower has deleted too early: {names}"),
+        format!("to proceed: give all brokers the same clock and retention; `zwirn why --broker {broker}` says more"),
+    ])
 }
 
 fn remedy(absence: Absence, brokers: &[i32]) -> Option<String> {

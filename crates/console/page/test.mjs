@@ -13,7 +13,7 @@ import { shareGroups, streamsGroups } from "./tests/groups.mjs";
 import { mirrors } from "./tests/mirrors.mjs";
 import { access, changes, commit, failure, lag, load, proxy } from "./tests/overview.mjs";
 import { decoding, fill, following, formats, record, search, transactions } from "./tests/records.mjs";
-import { frozenBroker, hiddenTopics, lostCommit, unknownLag } from "./tests/unknown.mjs";
+import { frozenBroker, hiddenTopics, lostCommit, unknownAge, unknownLag } from "./tests/unknown.mjs";
 
 const home = mkdtempSync(join(tmpdir(), "zwirn-page-"));
 // Other tests may run at the same time.
@@ -28,7 +28,7 @@ try {
   browser = await openBrowser(base + 41, home);
   await browser.logIn(cluster.page(1), "admin", "admin");
   for (const scenario of [search, record, decoding, following, access, proxy, lag, load, failure, shareGroups, streamsGroups,
-    formats, transactions, refusals, dryRuns, forms, hiddenTopics, unknownLag, lostCommit, mirrors, frozenBroker, changes]) {
+    formats, transactions, refusals, dryRuns, forms, hiddenTopics, unknownLag, unknownAge, lostCommit, mirrors, frozenBroker, changes]) {
     const began = Date.now();
     await scenario({ browser, cluster, base, home, registryPaths });
     assert.deepEqual(await browser.scriptErrors(), []);

@@ -99,6 +99,7 @@ fn summary(group: &Group, lag: &GroupLag, trends: &BTreeMap<String, Vec<i64>>) -
         "lag": lag.records(),
         "lag_ms": lag.ms(),
         "is_partial": lag.is_partial,
+        "is_lag_ms_partial": lag.is_ms_partial(),
         // The samples omit what is unknown, so they would look steady.
         "trend": trends.get(&group.name).filter(|_| !lag.is_partial),
     })
@@ -267,6 +268,7 @@ fn partitions_json(session: &Session, group: &Group, described: &GroupDescriptio
             "lag": lag.records.ok(),
             "waiting": lag.log.map_or(0, |log| log.waiting),
             "lag_ms": lag.ms,
+            "is_lag_ms_partial": lag.is_ms_partial(),
             "unknown": lag.records.err(),
             "owner": owners.get(key).and_then(|owners| owners.first()),
             "owner_count": owners.get(key).map_or(0, Vec::len),

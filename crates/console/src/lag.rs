@@ -21,6 +21,8 @@ const READS_MAX: usize = 100;
 const READ_TIME: Duration = Duration::from_secs(1);
 /// Transaction markers may precede the next record. The lookup reads past this many batches.
 const BATCHES_MAX: usize = 4;
+/// A timestamp that is further ahead of this node's clock shows a wrong clock, so the record's age is unknown.
+const CLOCK_SKEW_MS: i64 = 2_000;
 
 /// The timestamp of the first record at or after an offset, by topic id, partition and offset.
 pub type TimestampCache = BTreeMap<(Uuid, i32, i64), i64>;
@@ -29,7 +31,7 @@ pub struct PartitionLag {
     pub log: Option<LogRange>,
     /// The lag with its deleted offsets, or the API's name for the reason why it is unknown.
     pub records: std::result::Result<i64, &'static str>,
-    /// This is unknown if the visitor may not read the topic, or if the query has read its share of records.
+    /// This is unknown if the record cannot be read or lies in the future, or if the query has read its share of records.
     pub ms: Option<i64>,
 }
 
@@ -44,6 +46,11 @@ impl PartitionLag {
             Lag::Unknown(Doubt::Truncated) => Err("truncated"),
         };
         PartitionLag { log, records, ms: (records == Ok(0)).then_some(0) }
+    }
+
+    /// Whether `ms` may be too low. The age of deleted records is unknown.
+    pub fn is_ms_partial(&self) -> bool {
+        self.ms.is_none() || self.records.ok().zip(self.log).is_some_and(|(records, log)| records > log.records())
     }
 
     /// Returns the offsets of the lag that can be read. The stored start offset of a share group may still point at a finished
@@ -74,6 +81,10 @@ impl GroupLag {
             return Some(0);
         }
         self.partitions.values().filter(|lag| lag.records != Ok(0)).filter_map(|lag| lag.ms).max()
+    }
+
+    pub fn is_ms_partial(&self) -> bool {
+        self.is_partial || self.partitions.values().any(PartitionLag::is_ms_partial)
     }
 }
 
@@ -200,7 +211,7 @@ impl TimestampLookup<'_> {
         }
         let Some(timestamp) = timestamp else { return Some(0) };
         session.timestamps.insert(key, timestamp);
-        (timestamp >= 0).then(|| (now_ms - timestamp).max(0))
+        (0..=now_ms + CLOCK_SKEW_MS).contains(&timestamp).then(|| (now_ms - timestamp).max(0))
     }
 }
 

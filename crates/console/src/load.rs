@@ -51,7 +51,7 @@ impl Survey {
         self.reports.values().filter_map(|report| report.gaps.as_ref())
     }
 
-    /// Returns a sentence, with its broker, for each sign that a broker has records which the cluster does not serve.
+    /// Returns a sentence, with its broker, for each sign that a broker has records which the cluster does not serve, or lacks some that it serves.
     pub fn hidden_records(&self) -> Vec<(i32, String)> {
         let mut all = Vec::new();
         for (&id, report) in &self.reports {
@@ -61,6 +61,10 @@ impl Survey {
                     .then(|| (id, format!("Broker {id} has logs of topics that the metadata may have lost."))),
             );
             all.extend(report.has_unconfirmed_dir.then(|| (id, format!("A disk of broker {id} may not be mounted."))));
+        }
+        let short = self.reports.values().flat_map(|report| &report.short_followers);
+        for id in BTreeSet::from_iter(short.map(|(.., broker)| *broker)) {
+            all.push((id, format!("Broker {id} has deleted records that the leader's retention keeps.")));
         }
         all
     }

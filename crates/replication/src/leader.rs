@@ -214,6 +214,15 @@ impl Partition {
         leader.follower(id).filter(|f| f.log_end.is_known()).map(|f| f.log_start..f.log_end)
     }
 
+    /// The followers in the ISR that have deleted records which this leader's retention keeps, as with a wrong clock. Those
+    /// records leave the log if such a follower is elected.
+    pub fn short_followers(&self, now: Now) -> impl Iterator<Item = NodeId> {
+        let has_expired_early = move |id: &NodeId| {
+            self.follower_offsets(*id).is_some_and(|offsets| self.log.keeps_records_below(offsets.start, now))
+        };
+        self.state.isr.iter().copied().filter(has_expired_early)
+    }
+
     /// Rule 7: discards the position of each follower outside the ISR that has stopped fetching or whose log is offline.
     /// Returns whether there was one.
     pub fn discard_stale_positions(&mut self, is_offline: impl Fn(NodeId) -> bool, now: Now) -> bool {

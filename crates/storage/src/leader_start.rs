@@ -162,6 +162,27 @@ impl Log {
         if is_kept { requested.min(start) } else { start }
     }
 
+    /// Whether a follower with this log start has deleted records that this replica's retention keeps. It reads no file. The
+    /// replicas of a tiered topic agree on their retention.
+    pub fn keeps_records_below(&self, start: Offset, now: Now) -> bool {
+        if start <= self.log_start || !self.config.delete || self.config.is_tiered {
+            return false;
+        }
+        let size_from_start = || self.segments.range(self.base_of_segment(start)..).map(|(_, it)| u64::from(it.size));
+        if self.size_limit().is_some_and(|limit| self.config.compact || size_from_start().sum::<u64>() >= limit) {
+            return false;
+        }
+        let cutoff_ms = self.lenient_cutoff_ms(now);
+        self.segments.range(self.base_of_segment(self.log_start)..start).any(|(base, segment)| {
+            let latest_ms = match self.segment_end(*base) <= start {
+                true => Some(segment.max_timestamp.map_or(segment.modified_ms, |latest| latest.timestamp)),
+                // The segment's later batches may lie above the start.
+                false => segment.first_timestamp,
+            };
+            segment.size > 0 && latest_ms.is_some_and(|ms| ms >= cutoff_ms)
+        })
+    }
+
     /// It reads no file, so a segment whose largest timestamp is not in memory has the age of its last write.
     fn is_younger_than(&mut self, base: Offset, cutoff_ms: i64) -> bool {
         let segment = self.segments.get_mut(&base).expect("a base offset of this log");

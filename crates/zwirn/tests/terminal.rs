@@ -118,6 +118,47 @@ fn lag_is_unknown_without_a_commit_or_after_a_deletion() {
     assert_eq!(user.run_words(&["completions", "names", "bash", "zwirn lag "], ""), (0, "g\n".to_owned()));
 }
 
+/// The reader is stopped by a full pipe while all keys get new values and the cleaner removes the old ones.
+#[test]
+fn an_export_and_a_search_have_the_keys_that_are_compacted_meanwhile() {
+    const KEYS: usize = 6_000;
+    let user = User::new("compacted-export", "log.cleaner.backoff.ms=100\n");
+    let policy =
+        "--config cleanup.policy=compact --config min.cleanable.dirty.ratio=0.01 --config segment.bytes=1048576";
+    user.expect(&format!("topics --create --topic c --partitions 1 {policy}"), "", 0, "Created");
+    let write = |prefix: &str, value: &str| {
+        let lines: String = (0..KEYS).map(|key| format!("{prefix}{key}:{}\n", value.repeat(250))).collect();
+        user.expect("produce c --key-separator :", &lines, 0, "");
+    };
+    write("key", "old.");
+    let search = |query: &str| {
+        let response = user.node.get(&format!("/api/v1/topics/c/search?order=oldest&limit=1&{query}")).1;
+        let cursor =
+            response.split_once(r#""cursor":""#).and_then(|(_, rest)| Some(rest.split_once('"')?.0.to_owned()));
+        (response.contains("new."), cursor)
+    };
+    let mut cursor = search("").1;
+    let mut reader = Command::new(env!("CARGO_BIN_EXE_zwirn"));
+    reader.args(["consume", "c", "--until-end", "--keys", "--bootstrap-server", &user.node.address()]);
+    let mut reader = reader.stdout(Stdio::piped()).spawn().unwrap();
+    reader.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    write("key", "new.");
+    write("filler", "....");
+    let is_cleaned = || !user.run_words(&["consume", "c", "--until-end"], "").1.contains("old.");
+    assert!((0..600).any(|_| is_cleaned()));
+
+    let output = reader.wait_with_output().unwrap();
+    assert!(output.status.success());
+    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().filter(|line| line.ends_with("new.")).count(), KEYS);
+    loop {
+        let (is_found, next) = search(&format!("key=key5000&cursor={}", cursor.expect("the search has more to do")));
+        if is_found {
+            break;
+        }
+        cursor = next;
+    }
+}
+
 #[test]
 fn why_names_added_partitions_but_not_those_of_a_new_topic() {
     let user = User::new("added-partitions", "");

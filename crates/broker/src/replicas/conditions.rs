@@ -3,6 +3,7 @@
 use chronicle::{EventKind, Query};
 use metadata::controller::{LogEnd, LogEndReport};
 use metadata::image::{Partition, Topic};
+use protocol::time::Now;
 use protocol::{NodeId, Offset, PartitionKey};
 
 use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
@@ -27,6 +28,9 @@ pub(super) fn conditions(
         led.clone().filter_map(|replica| under_min_isr(&replica)).take(CONDITIONS_MAX).collect();
     out.extend(led.clone().filter_map(|replica| blocking_transaction(&replica)).take(CONDITIONS_MAX));
     out.extend(led.clone().map(|replica| partition_end(&replica)).take(CONDITIONS_MAX));
+    let short = short_followers(table, world.now).filter(|(topic, ..)| query.has_topic(topic));
+    let short = short.map(|(topic, partition, broker)| EventKind::ShortFollower { topic, partition, broker });
+    out.extend(short.take(CONDITIONS_MAX));
     out.extend((led.count() > CONDITIONS_MAX).then_some(EventKind::ReportTruncated { has_more_groups: false }));
     let is_wanted =
         |key: &PartitionKey| table.partition(*key).is_some_and(|partition| query.has_topic(&partition.topic));
@@ -50,6 +54,14 @@ pub(super) fn conditions(
         out.extend(topics.filter_map(|topic| idle_throttle(topic, leader, follower, table)).take(CONDITIONS_MAX));
     }
     out
+}
+
+/// Returns the topic, the partition and the broker of each of [`replication::Partition::short_followers`].
+pub(super) fn short_followers(table: &ReplicaTable, now: Now) -> impl Iterator<Item = (String, i32, i32)> {
+    table.partitions().flat_map(move |partition| {
+        let named = |id: NodeId| (partition.topic.to_string(), partition.key.partition, id.0);
+        Vec::from_iter(partition.short_followers(now).map(named))
+    })
 }
 
 /// The rates are this broker's limits as a leader and as a follower.

@@ -2,6 +2,7 @@
 
 use protocol::PartitionKey;
 
+use super::recorder::stop_verdict_of;
 use super::*;
 
 const RETENTION: &str = "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=500\n";
@@ -123,8 +124,12 @@ impl Cluster {
 
     /// Restarts a broker with a retention of one second in its file.
     fn shorten_retention(&mut self, id: i32) {
+        self.restart_with_file(id, &format!("{RETENTION}log.retention.ms=1000\n"));
+    }
+
+    fn restart_with_file(&mut self, id: i32, settings: &str) {
         self.kill(id);
-        let text = properties(id, 3, &["/data"]) + RETENTION + "log.retention.ms=1000\n";
+        let text = properties(id, 3, &["/data"]) + settings;
         let (config, _) = NodeConfig::from_text(&text, "test.properties", &[]).expect("valid configuration");
         self.members.get_mut(&id).expect("a member").config = Arc::new(config);
         self.start(id);
@@ -162,6 +167,45 @@ fn followers_keep_the_records_that_only_their_leader_has_expired() {
     assert_eq!([leader, lagging].map(|id| cluster.expired_by_leader(id).len()), [0, 0]);
 }
 
+/// The leader has the records in several segments, or in one that later records share.
+#[test]
+fn a_leader_is_needed_while_a_follower_has_expired_its_records_early() {
+    for segment_bytes in ["150", "1000000"] {
+        let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic_with(1, "t", 1, 3, &[("internal.segment.bytes", segment_bytes)]);
+        (0..5).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "early"));
+        let [leader, wrong, other] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+        assert!(stop_verdict_of(&mut cluster, leader).may_stop);
+        cluster.shorten_retention(wrong);
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "late");
+        let lines = stop_verdict_of(&mut cluster, leader).lines.join("\n");
+        assert!(lines.starts_with("no:") && lines.contains("has deleted too early: t-0"), "{lines}");
+        assert!(stop_verdict_of(&mut cluster, other).may_stop);
+
+        cluster.reassign(leader, vec![wrong]);
+        cluster.run(5_000);
+        cluster.expect_told(&chronicle::Subject::Everything, &[&format!("broker {leader} keeps its old log of t-0")]);
+    }
+}
+
+/// One follower applies the topic's retention long before its leader does.
+#[test]
+fn a_leader_is_not_needed_for_records_that_have_expired() {
+    for (key, value) in [("retention.ms", "100000"), ("retention.bytes", "300")] {
+        let settings = "log.initial.task.delay.ms=3600000\nlog.retention.check.interval.ms=3600000\n";
+        let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, settings);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic_with(1, "t", 1, 3, &[("internal.segment.bytes", "150"), (key, value)]);
+        (0..10).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "old"));
+        let [leader, prompt, _] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+        cluster.restart_with_file(prompt, RETENTION);
+        cluster.run(if key == "retention.ms" { 100_000 } else { 0 });
+        assert!(cluster.log_start(prompt) > cluster.log_start(leader));
+        assert!(stop_verdict_of(&mut cluster, leader).may_stop);
+    }
+}
+
 #[test]
 fn followers_keep_nothing_that_a_topics_retention_or_a_user_has_deleted() {
     for configs in [[("retention.ms", "20000")], [("retention.bytes", "300")]] {
@@ -188,11 +232,7 @@ fn followers_keep_the_expired_records_that_share_a_segment_with_later_ones() {
     let [leader, wrong, other] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
     assert_eq!(cluster.delete_records(leader, "t", 2).0, ErrorCode::None);
     cluster.shorten_retention(wrong);
-    cluster.kill(wrong);
-    let (config, _) = NodeConfig::from_text(&properties(wrong, 3, &["/data"]), "test.properties", &[]).expect("valid");
-    cluster.members.get_mut(&wrong).expect("a member").config = Arc::new(config);
-    cluster.start(wrong);
-    cluster.run(15_000);
+    cluster.restart_with_file(wrong, "");
     cluster.produce_somewhere(PartitionKey::new(topic, 0), "late");
     cluster.restart_changed(&[leader], |_, _| {});
     cluster.run(25_000);

@@ -179,9 +179,13 @@ fn recorded_events_survive_a_restart_without_duplicates() {
 }
 
 fn stop_verdict(cluster: &mut Cluster) -> chronicle::stop::Verdict {
+    stop_verdict_of(cluster, 1)
+}
+
+pub(super) fn stop_verdict_of(cluster: &mut Cluster, id: i32) -> chronicle::stop::Verdict {
     for _ in 0..100 {
         let now = cluster.now;
-        if let Some(verdict) = cluster.node(1).expect("it runs").can_stop(now) {
+        if let Some(verdict) = cluster.node(id).expect("it runs").can_stop(now) {
             return verdict;
         }
         cluster.run(50);

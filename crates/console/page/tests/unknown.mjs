@@ -39,6 +39,19 @@ export async function unknownLag({ browser, cluster }) {
   await Promise.all(consumers.map((consumer) => stop(consumer)));
 }
 
+export async function unknownAge({ browser, cluster }) {
+  for (const [topic, minutes] of [["past", -5], ["future", 30]]) {
+    cluster.tool(`topics --create --topic ${topic} --partitions 1`);
+    await cluster.write(topic, 0, [{ value: "unread", time: Date.now() + minutes * 60_000 }]);
+    await cluster.api("groups/ages/offsets", { body: { topic, to: "earliest" } });
+  }
+  const { is_partial, is_lag_ms_partial, partitions } = await cluster.api("groups/ages");
+  assert.deepEqual([is_partial, is_lag_ms_partial, partitions[0].topic, partitions[0].lag_ms], [false, true, "future", null]);
+  await browser.visit(`${cluster.page(1)}#/group/ages`);
+  await browser.says(/Behind by\s+≥/);
+  await browser.inspect("unknown-age");
+}
+
 export async function lostCommit({ browser, cluster }) {
   const text = (value) => [int(2, value.length), Buffer.from(value)];
   // OffsetCommit version 6 commits offset 1 of orders-0 with a leader epoch that the log never had. Only the coordinator accepts it.

@@ -6,7 +6,7 @@ use metadata::planner::RackSpread;
 use protocol::error::ErrorCode;
 use serde_json::Value;
 use tools::client::consumer::TopicPartition;
-use tools::client::{Cancellation, ClientError, Election};
+use tools::client::{Cancellation, ClientError, ClusterNode, Election};
 
 use super::body::{Body, ids};
 use super::{Action, ActionError, Result, check_results, counted};
@@ -51,7 +51,6 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     let Survey { silent, reports, .. } = Survey::take(action.session)?;
     let nodes = action.session.client.describe_cluster(true)?.nodes;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
-    let spread = |replicas: &[i32]| RackSpread::of(replicas.iter().map(|id| node(id)?.rack.as_deref()).collect());
     let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
     let min_isr = action.session.client.min_isr(&topics).unwrap_or_default();
     for (key @ (topic, partition), target) in moves {
@@ -86,6 +85,12 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 "The in-sync replicas that {topic}-{partition} keeps do not answer, so this may delete its only reachable copy."
             ));
         }
+        let short = reports.values().flat_map(|report| &report.short_followers);
+        for (.., id) in short.filter(|(name, number, id)| (name, number) == (topic, partition) && new.contains(id)) {
+            action.warn(format!(
+                "Broker {id} has deleted records of {topic}-{partition} too early. They leave the log if it leads."
+            ));
+        }
         for id in new.iter().filter(|id| silent.contains(id)) {
             action.warn(format!("Broker {id} does not answer."));
         }
@@ -103,16 +108,22 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 "The topic has fewer replicas than min.insync.replicas, so writes with acks=all fail during the copy.",
             );
         }
-        if new.len() < original.len() {
-            action.warn(format!("The number of replicas falls from {} to {}.", original.len(), new.len()));
-        } else if !spread(new).is_as_safe_as(&spread(&original)) {
-            action.warn("Fewer replicas than before survive the loss of a rack.");
-        } else if original.iter().any(|id| node(id).is_none()) && nodes.iter().any(|node| node.rack.is_some()) {
-            action.warn("The rack of an unregistered broker is unknown, so check the racks of the new replicas.");
-        }
+        warn_of_less_protection(action, &original, new, &nodes);
         action.record_change(format!("replicas of {topic}-{partition}"), current, new.clone());
     }
     Ok(())
+}
+
+fn warn_of_less_protection(action: &mut Action<'_>, old: &[i32], new: &[i32], nodes: &[ClusterNode]) {
+    let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
+    let spread = |replicas: &[i32]| RackSpread::of(replicas.iter().map(|id| node(id)?.rack.as_deref()).collect());
+    if new.len() < old.len() {
+        action.warn(format!("The number of replicas falls from {} to {}.", old.len(), new.len()));
+    } else if !spread(new).is_as_safe_as(&spread(old)) {
+        action.warn("Fewer replicas than before survive the loss of a rack.");
+    } else if old.iter().any(|id| node(id).is_none()) && nodes.iter().any(|node| node.rack.is_some()) {
+        action.warn("The rack of an unregistered broker is unknown, so check the racks of the new replicas.");
+    }
 }
 
 pub fn elect(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {

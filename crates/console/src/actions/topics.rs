@@ -229,9 +229,7 @@ pub fn delete_records(action: &mut Action<'_>, topic: &str, body: &Value) -> Res
     }
     let client = &mut action.session.client;
     // The visitor may lack DESCRIBE_CONFIGS. The leaders check the policy too.
-    let configs =
-        client.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() }).unwrap_or_default();
-    if configs.iter().any(|config| config.name == "cleanup.policy" && config.value.as_deref() == Some("compact")) {
+    if client.cleanup_policy(topic).as_deref() == Some("compact") {
         return Err(ActionError::conflict(format!("{topic} is compacted; add delete to its cleanup.policy first")));
     }
     let starts = offsets_at(client, topic, &partitions, EARLIEST)?;

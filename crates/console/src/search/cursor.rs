@@ -20,11 +20,14 @@ pub struct Range {
     pub window: i64,
     /// The range follows the end of the time range. It has matches only if timestamps are out of order, so it comes last.
     pub is_late: bool,
+    /// The range is empty, and marks the end of a compacted partition when the search began. The cleaner may replace unread records
+    /// with later ones, so the search goes on from here after all other ranges.
+    pub is_tail: bool,
 }
 
 impl Range {
     pub fn new(partition: i32, start: i64, end: i64) -> Range {
-        Range { partition, start, end, frontier_ms: None, window: WINDOW_FIRST, is_late: false }
+        Range { partition, start, end, frontier_ms: None, window: WINDOW_FIRST, is_late: false, is_tail: false }
     }
 
     pub fn offsets(&self) -> i64 {
@@ -38,7 +41,7 @@ pub fn encode(topic: Uuid, ranges: &[Range]) -> String {
     for range in ranges {
         w.varint(range.partition);
         [range.start, range.offsets(), range.window].into_iter().for_each(|number| w.varlong(number));
-        w.i8(i8::from(range.is_late) | i8::from(range.frontier_ms.is_some()) << 1);
+        w.i8(i8::from(range.is_late) | i8::from(range.frontier_ms.is_some()) << 1 | i8::from(range.is_tail) << 2);
         range.frontier_ms.into_iter().for_each(|ms| w.varlong(ms));
     }
     URL_SAFE_NO_PAD.encode(w.finish_inline().unwrap_or_default())
@@ -62,5 +65,13 @@ fn read_range(r: &mut Reader<'_>) -> Result<Option<Range>, DecodeError> {
     let (partition, start, offsets, window, flags) = (r.varint()?, r.varlong()?, r.varlong()?, r.varlong()?, r.i8()?);
     let frontier_ms = if flags & 2 == 0 { None } else { Some(r.varlong()?) };
     let end = start.checked_add(offsets).filter(|_| start >= 0 && offsets >= 0 && window > 0);
-    Ok(end.map(|end| Range { partition, start, end, frontier_ms, window, is_late: flags & 1 != 0 }))
+    Ok(end.map(|end| Range {
+        partition,
+        start,
+        end,
+        frontier_ms,
+        window,
+        is_late: flags & 1 != 0,
+        is_tail: flags & 4 != 0,
+    }))
 }

@@ -48,6 +48,10 @@ struct Plan {
     ranges: Vec<Range>,
     /// The end offsets when the search began, by partition.
     ends: BTreeMap<i32, i64>,
+    /// The search also wants the records after `ends`, if they may have replaced others.
+    has_open_end: bool,
+    /// See [`Range::is_tail`].
+    tails: Vec<Range>,
     /// The partitions whose offsets are unknown, and the reason.
     unavailable: Vec<(i32, &'static str)>,
 }
@@ -79,11 +83,12 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
         text.map(|text| cursor::decode(text, id)).transpose().map_err(ApiError::invalid)
     };
     let client = &mut session.client;
+    let has_open_end = offsets.end == i64::MAX && filter.to_ms.is_none();
     let plan = match (position("cursor")?, position("after")?) {
-        (Some(ranges), _) if ranges.len() > 2 * count => return Err(ApiError::invalid("the cursor is not valid")),
-        (Some(ranges), _) => Plan { ranges, ..Plan::default() },
-        (None, Some(mark)) => plan_new_records(client, topic, &partitions, &mark),
-        (None, None) => plan(client, topic, &partitions, &filter, offsets),
+        (Some(ranges), _) if ranges.len() > 3 * count => return Err(ApiError::invalid("the cursor is not valid")),
+        (Some(ranges), _) => resume(client, topic, ranges),
+        (None, Some(mark)) => plan_new_records(client, topic, &partitions, &mark, FOLLOW_WAIT),
+        (None, None) => Plan { has_open_end, ..plan(client, topic, &partitions, &filter, offsets) },
     };
     let limit = request.number("limit").unwrap_or(50).clamp(1, RECORDS_MAX);
     let (result, bytes) = scan(session, (topic, formats), plan.ranges, filter, (limit, SLICE, order))?;
@@ -92,13 +97,17 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
     let failed = result.failures.iter().map(|(range, why)| (range.partition, why.as_str()));
     let problems: BTreeMap<i32, &str> = unavailable.chain(failed).collect();
     let mark: Vec<Range> = plan.ends.iter().map(|(partition, end)| Range::new(*partition, *end, *end)).collect();
+    let mut left = [&result.ranges[..], &plan.tails].concat();
+    if plan.has_open_end && !left.is_empty() && session.client.may_be_compacted(topic) {
+        left.extend(mark.iter().map(|end| Range { is_tail: true, ..*end }));
+    }
     let frontiers = result.ranges.iter().filter(|range| !range.is_late).map(|range| range.frontier_ms);
     let named =
         problems.iter().take(PROBLEMS_MAX).map(|(partition, why)| json!({ "partition": partition, "error": why }));
     let reached =
         |all: Vec<i64>| if order == Order::NewestFirst { all.into_iter().max() } else { all.into_iter().min() };
     Ok(result.records.into_field_of(json!({
-        "cursor": (!result.ranges.is_empty()).then(|| cursor::encode(id, &result.ranges)),
+        "cursor": (!left.is_empty()).then(|| cursor::encode(id, &left)),
         "mark": cursor::encode(id, &mark),
         "partitions": count,
         "searched": result.tally.records,
@@ -168,9 +177,18 @@ fn plan(client: &mut Client, topic: &str, partitions: &[i32], filter: &Filter, w
     Plan { ends, ..plan }
 }
 
+fn resume(client: &mut Client, topic: &str, cursor: Vec<Range>) -> Plan {
+    let (tails, ranges): (Vec<Range>, Vec<Range>) = cursor.into_iter().partition(|range| range.is_tail);
+    if !ranges.is_empty() {
+        return Plan { ranges, tails, ..Plan::default() };
+    }
+    let partitions = Vec::from_iter(tails.iter().map(|tail| tail.partition));
+    Plan { has_open_end: true, ..plan_new_records(client, topic, &partitions, &tails, Duration::ZERO) }
+}
+
 /// Waits for records after `mark`, the end offsets of an earlier response.
-fn plan_new_records(client: &mut Client, topic: &str, partitions: &[i32], mark: &[Range]) -> Plan {
-    let deadline = Instant::now() + FOLLOW_WAIT;
+fn plan_new_records(client: &mut Client, topic: &str, partitions: &[i32], mark: &[Range], wait: Duration) -> Plan {
+    let deadline = Instant::now() + wait;
     loop {
         let mut plan =
             Plan { ends: mark.iter().map(|range| (range.partition, range.end)).collect(), ..Plan::default() };

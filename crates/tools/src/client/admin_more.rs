@@ -116,6 +116,16 @@ impl Client {
         self.describe_configs_at(target, resource)
     }
 
+    /// Returns `None` if the user may not describe the topic's settings, or no broker answers.
+    pub fn cleanup_policy(&mut self, topic: &str) -> Option<String> {
+        let configs = self.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() }).ok()?;
+        configs.into_iter().find(|config| config.name == "cleanup.policy")?.value
+    }
+
+    pub fn may_be_compacted(&mut self, topic: &str) -> bool {
+        self.cleanup_policy(topic).is_none_or(|policy| policy.contains("compact"))
+    }
+
     /// Asks each unfenced broker with a replica of the topic, because their defaults may differ. A silent broker has no entries. The
     /// client must have the topic's metadata.
     pub fn topic_configs_by_broker(&mut self, topic: &str) -> Result<Vec<(i32, Vec<ConfigDescription>)>, ClientError> {

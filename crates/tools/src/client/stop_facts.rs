@@ -14,8 +14,18 @@ use super::{Client, ClientError, ClusterNode, Target};
 
 const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
 
+/// Each replica is a topic, a partition and a broker.
+#[derive(Default)]
+struct ReplicaFaults {
+    damaged: BTreeSet<(String, i32, i32)>,
+    /// See [`ClusterState::short_followers`].
+    short: BTreeSet<(String, i32, i32)>,
+    /// The brokers that could report faults and do not answer.
+    silent: Vec<i32>,
+}
+
 impl Client {
-    /// Collects the state that decides whether `node` can be stopped. Only the damaged replicas need more than Kafka's APIs.
+    /// Collects the state that decides whether `node` can be stopped. Only damaged and short replicas need more than Kafka's APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
         let brokers = self.describe_cluster(true)?.nodes;
         let is_broker = brokers.iter().any(|other| other.id == node);
@@ -57,7 +67,7 @@ impl Client {
                 self.metadata.partition(topic, *partition).into_iter().flat_map(|state| &state.offline_replicas);
             offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
         }
-        let (damaged_replicas, silent) = self.damaged_replicas(&brokers);
+        let ReplicaFaults { damaged, short, silent } = self.replica_faults(node, &brokers);
         let others = live_brokers.iter().filter(|id| **id != node && !silent.contains(id));
         gaps.extend(others.filter_map(|id| self.raise_min_isr(*id, &mut partitions).err()));
         for id in silent.into_iter().filter(|id| *id != node && partitions.iter().any(|hosted| hosted.isr.contains(id)))
@@ -73,7 +83,8 @@ impl Client {
             voters_caught_up,
             live_brokers,
             offline_replicas,
-            damaged_replicas,
+            damaged_replicas: damaged,
+            short_followers: short,
             gaps,
         })
     }
@@ -137,22 +148,27 @@ impl Client {
         }
     }
 
-    /// Returns the damaged replicas that the unfenced brokers report, as topic, partition and broker. It also returns the
-    /// brokers that could tell and do not.
-    fn damaged_replicas(&mut self, brokers: &[ClusterNode]) -> (BTreeSet<(String, i32, i32)>, Vec<i32>) {
+    /// Asks the unfenced brokers.
+    fn replica_faults(&mut self, node: i32, brokers: &[ClusterNode]) -> ReplicaFaults {
         let mut ids = self.learn(brokers);
         ids.retain(|id| brokers.iter().any(|broker| broker.id == *id && !broker.fenced));
         let answers = self.ask_nodes(&ids, &UnknownTags::one(TAG, &Query::default().encode()));
         let silent =
             answers.iter().filter(|(_, answer)| !matches!(answer, Ok(Ok(_) | Err(MissingRecording::Stranger))));
-        let (mut damaged, silent) = (BTreeSet::new(), silent.map(|(id, _)| *id).collect());
+        let mut faults = ReplicaFaults { silent: silent.map(|(id, _)| *id).collect(), ..Default::default() };
         for recording in answers.into_iter().filter_map(|(_, answer)| answer.ok()?.ok()) {
             for event in recording.events {
-                if let EventKind::DamagedReplica { topic, partition, .. } = event.kind {
-                    damaged.insert((topic, partition, recording.node));
+                match event.kind {
+                    EventKind::DamagedReplica { topic, partition, .. } => {
+                        faults.damaged.insert((topic, partition, recording.node));
+                    }
+                    EventKind::ShortFollower { topic, partition, broker } if recording.node == node => {
+                        faults.short.insert((topic, partition, broker));
+                    }
+                    _ => {}
                 }
             }
         }
-        (damaged, silent)
+        faults
     }
 }

@@ -266,9 +266,10 @@ impl Replicas {
     }
 
     // DIFFERS: A Kafka broker deletes a reassigned log with the records that no other replica has. Here `acks=1` records go to the
-    // quarantine first, and a log that has missed an unclean election becomes a stray.
+    // quarantine first, and a log becomes a stray if it has missed an unclean election or a follower has expired its records early.
     fn retire_replica(&mut self, key: PartitionKey, remaining: &[NodeId], world: &World<'_>) {
-        if let Some(offset) = self.table.partition_mut(key).and_then(|partition| partition.retire(remaining)) {
+        if let Some(offset) = self.table.partition_mut(key).and_then(|partition| partition.retire(remaining, world.now))
+        {
             self.truncate(key, Truncation::Retire(offset), world);
             // A log that is being patched was not truncated.
             let Some(partition) = self.table.partition_mut(key) else { return };

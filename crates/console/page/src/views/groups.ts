@@ -22,8 +22,8 @@ const OVERVIEW_ROWS = 5;
 
 const UNKNOWN_LAG = { "unavailable": "offsets unavailable", "no-commit": "no commit", "beyond-end": "commit beyond the end", "truncated": "commit in lost records" };
 
-function delay(ms: number | null, isPartial = false): Child {
-  return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "–" : (isPartial ? "≥\u00a0" : "") + duration(ms));
+function delay({ lag_ms: ms, is_lag_ms_partial: isPartial }: Pick<GroupLag, "lag_ms" | "is_lag_ms_partial">): Child {
+  return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "unknown" : (isPartial ? "≥\u00a0" : "") + duration(ms));
 }
 
 function lag(group: GroupLag): Child {
@@ -52,7 +52,7 @@ function lagColumns(periodMs: number): Column<Row>[] {
   return [
     { head: "Group", style: "grow", cell: (group) => [link(["group", group.name], group.name), " ", kind(group)], order: (group) => group.name },
     { head: "Lag", style: "number", cell: lag, order: (group) => (group.lag || (group.is_partial ? 0.5 : group.lag)) ?? -1 },
-    { head: "Behind by", style: "number", cell: (group) => delay(group.lag_ms, group.is_partial), order: (group) => group.lag_ms ?? -1 },
+    { head: "Behind by", style: "number", cell: (group) => delay(group), order: (group) => group.lag_ms ?? -1 },
     { head: "Trend", cell: (group) => !/^share$/i.test(group.kind) && trend(group.trend, periodMs) },
   ];
 }
@@ -138,14 +138,14 @@ function groupDetails(group: Group, sorting: Sorting): Child {
     { head: share ? "Start" : "Committed", style: "number", cell: next },
     { head: "End", style: "number optional", cell: (row) => number(row.end) },
     { head: "Lag", style: "number", cell: (row) => (row.unknown ? h("span", { class: "warn" }, "unknown") : number(row.lag)), order: (row) => row.lag ?? 0.5 },
-    { head: "Behind by", style: "number", cell: (row) => delay(row.lag_ms), order: (row) => row.lag_ms ?? -1 },
+    { head: "Behind by", style: "number", cell: (row) => delay(row), order: (row) => row.lag_ms ?? -1 },
   ];
   const figure = (name: string, value: Child): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));
   const overtaken = group.partitions.filter(({ committed, start }) => !share && committed !== null && start !== null && committed < start);
   return [
     gaps(group),
     overtaken.length > 0 && notice("warn", `In ${count(overtaken.length, "partition")}, records were deleted before the group committed them. The lag still counts them.`),
-    h("dl", { class: "figures" }, figure("Lag", lag(group)), figure("Behind by", delay(group.lag_ms, group.is_partial)),
+    h("dl", { class: "figures" }, figure("Lag", lag(group)), figure("Behind by", delay(group)),
       share ? figure("Held", atLeast(share.partitions.reduce((sum, row) => sum + row.acquired, 0), share.is_partial)) : figure("Trend", trend(group.trend, group.trend_period_ms)),
       figure("Type", group.kind), figure("State", group.state), figure("Members", number(group.members.length)), figure("Coordinator", link(["node", group.coordinator], `Node ${group.coordinator}`))),
     group.partitions.length > 0 && table(columns, group.partitions, (row) => ({ "data-key": `${row.topic}-${row.partition}` }), sorting),
