@@ -228,7 +228,9 @@ fn short_follower_lines(followers: &BTreeSet<(String, i32, i32)>) -> Option<[Str
     let (count, names) = named(&partitions);
     Some([
         format!("{count} could lose records that an in-sync follower has deleted too early: {names}"),
-        format!("to proceed: give all brokers the same clock and retention; `zwirn why --broker {broker}` says more"),
+        format!(
+            "to proceed: correct that broker and copy the records again, as `zwirn why --broker {broker}` explains"
+        ),
     ])
 }
 

@@ -24,8 +24,15 @@ const BATCHES_MAX: usize = 4;
 /// A timestamp that is further ahead of this node's clock shows a wrong clock, so the record's age is unknown.
 const CLOCK_SKEW_MS: i64 = 2_000;
 
-/// The timestamp of the first record at or after an offset, by topic id, partition and offset.
-pub type TimestampCache = BTreeMap<(Uuid, i32, i64), i64>;
+/// The first record at or after an offset, by topic id, partition and offset.
+pub type TimestampCache = BTreeMap<(Uuid, i32, i64), NextRecord>;
+
+#[derive(Clone, Copy)]
+pub struct NextRecord {
+    timestamp: i64,
+    /// Compaction has removed earlier records.
+    follows_gap: bool,
+}
 
 pub struct PartitionLag {
     pub log: Option<LogRange>,
@@ -33,24 +40,28 @@ pub struct PartitionLag {
     pub records: std::result::Result<i64, &'static str>,
     /// This is unknown if the record cannot be read or lies in the future, or if the query has read its share of records.
     pub ms: Option<i64>,
+    /// The oldest records of the lag are deleted, and their age is unknown.
+    has_lost_records: bool,
 }
 
 impl PartitionLag {
     fn new(lag: Lag, log: Option<LogRange>) -> PartitionLag {
         let records = match lag {
-            Lag::Known(records) | Lag::MaybeOvertaken { left: records } => Ok(records),
+            Lag::Known(records) => Ok(records),
             Lag::Overtaken { deleted, left } => Ok(deleted.saturating_add(left)),
             Lag::Unknown(Doubt::Unavailable(_)) => Err("unavailable"),
             Lag::Unknown(Doubt::NoCommit) => Err("no-commit"),
             Lag::Unknown(Doubt::BeyondEnd) => Err("beyond-end"),
+            Lag::Unknown(Doubt::MaybeOvertaken) => Err("maybe-deleted"),
             Lag::Unknown(Doubt::Truncated) => Err("truncated"),
         };
-        PartitionLag { log, records, ms: (records == Ok(0)).then_some(0) }
+        let (ms, has_lost_records) = ((records == Ok(0)).then_some(0), matches!(lag, Lag::Overtaken { .. }));
+        PartitionLag { log, records, ms, has_lost_records }
     }
 
-    /// Whether `ms` may be too low. The age of deleted records is unknown.
+    /// Whether `ms` may be too low.
     pub fn is_ms_partial(&self) -> bool {
-        self.ms.is_none() || self.records.ok().zip(self.log).is_some_and(|(records, log)| records > log.records())
+        self.ms.is_none() || self.has_lost_records
     }
 
     /// Returns the offsets of the lag that can be read. The stored start offset of a share group may still point at a finished
@@ -95,8 +106,8 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
     let logs = offsets::bounds_and_waiting(session, topics.iter().copied());
     let later = share_lags(session, groups);
     let doubts = doubtful_commits(session, groups, |key| logs.contains_key(key));
-    // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
-    let may_have_records = |key: &TopicPartition| logs.get(key).is_none_or(|log| log.records() > 0);
+    // These partitions have had records or may have had some. A topic that the visitor may not describe has no entry.
+    let may_have_records = |key: &TopicPartition| logs.get(key).is_none_or(|log| log.end > 0 || log.waiting > 0);
     let mut occupied: BTreeMap<&str, Vec<TopicPartition>> = BTreeMap::new();
     for name in topics {
         if let Some(topic) = session.client.metadata.topics.get(name).filter(|topic| !topic.partitions.is_empty()) {
@@ -138,8 +149,11 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
     let mut lookup = TimestampLookup::new(session);
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
     for (_, group, key, offsets) in reads {
-        if let Some(lag) = lags[group].partitions.get_mut(key) {
-            lag.ms = lookup.age_ms(key, offsets, now_ms);
+        if let Some(lag) = lags[group].partitions.get_mut(key)
+            && let Some(next) = lookup.next_record(key, offsets, now_ms)
+        {
+            lag.ms = (0..=now_ms + CLOCK_SKEW_MS).contains(&next.timestamp).then(|| (now_ms - next.timestamp).max(0));
+            lag.has_lost_records |= next.follows_gap;
         }
     }
     Ok(lags)
@@ -188,30 +202,37 @@ impl TimestampLookup<'_> {
         TimestampLookup { session, previous, denied: BTreeSet::new(), reads: 0, deadline: Instant::now() + READ_TIME }
     }
 
-    /// Returns the age of the first record among `offsets`, or 0 if they hold no record.
-    fn age_ms(&mut self, (topic, partition): &TopicPartition, offsets: Range<i64>, now_ms: i64) -> Option<i64> {
+    /// Returns the first record among `offsets`. If they hold none, a record of this moment stands in.
+    fn next_record(
+        &mut self,
+        (topic, partition): &TopicPartition,
+        offsets: Range<i64>,
+        now_ms: i64,
+    ) -> Option<NextRecord> {
         let session = &mut *self.session;
         let key = (session.client.metadata.topics.get(topic)?.id, *partition, offsets.start);
-        let mut timestamp = session.timestamps.get(&key).or(self.previous.get(&key)).copied();
+        let mut found = session.timestamps.get(&key).or(self.previous.get(&key)).copied();
         let (mut reader, _) = session.read(topic);
         let (mut next, reads_max) = (offsets.start, READS_MAX.min(self.reads + BATCHES_MAX));
-        while timestamp.is_none() && next < offsets.end {
+        // This is the next offset if every batch so far was a marker.
+        let mut expected = offsets.start;
+        while found.is_none() && next < offsets.end {
             if self.reads >= reads_max || Instant::now() >= self.deadline || self.denied.contains(&key.0) {
                 return None;
             }
             self.reads += 1;
             let read = reader.read_batch(*partition, next..offsets.end, |record| {
-                timestamp.get_or_insert(record.timestamp);
+                found
+                    .get_or_insert(NextRecord { timestamp: record.timestamp, follows_gap: record.offset.0 > expected });
                 Ok(0)
             });
             if let Err(ReadError::Denied(_)) = read {
                 self.denied.insert(key.0);
             }
-            next = read.ok()?;
+            (next, expected) = (read.ok()?, expected + 1);
         }
-        let Some(timestamp) = timestamp else { return Some(0) };
-        session.timestamps.insert(key, timestamp);
-        (0..=now_ms + CLOCK_SKEW_MS).contains(&timestamp).then(|| (now_ms - timestamp).max(0))
+        session.timestamps.extend(found.map(|found| (key, found)));
+        found.or(Some(NextRecord { timestamp: now_ms, follows_gap: expected < offsets.end }))
     }
 }
 

@@ -320,7 +320,7 @@ impl Partition {
     pub fn retire(&mut self, remaining: &[NodeId], now: Now) -> Option<Offset> {
         let copied_ends = remaining.iter().filter_map(|id| self.follower_offsets(*id)).map(|offsets| offsets.end);
         let copied_end = copied_ends.fold(self.high_watermark, Offset::max);
-        let has_head = self.short_followers(now).any(|id| remaining.contains(&id));
+        let has_head = remaining.iter().any(|id| self.may_be_short(*id, now));
         self.role = Role::Idle;
         self.may_have_last_copy |= has_head || (self.may_be_ahead_of_leader && self.log.size_bytes() > 0);
         let has_tail = std::mem::replace(&mut self.early_ack_end, Offset::NONE) > copied_end;

@@ -30,6 +30,19 @@ pub struct LeaderStart {
     pub size: u64,
 }
 
+/// A timestamp lies between these two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeBounds {
+    pub low: i64,
+    pub high: i64,
+}
+
+impl Default for TimeBounds {
+    fn default() -> TimeBounds {
+        TimeBounds { low: i64::MIN, high: i64::MAX }
+    }
+}
+
 impl LeaderStart {
     /// A start for which no follower keeps anything.
     pub const fn requested(offset: Offset) -> LeaderStart {
@@ -162,25 +175,33 @@ impl Log {
         if is_kept { requested.min(start) } else { start }
     }
 
-    /// Whether a follower with this log start has deleted records that this replica's retention keeps. It reads no file. The
-    /// replicas of a tiered topic agree on their retention.
-    pub fn keeps_records_below(&self, start: Offset, now: Now) -> bool {
-        if start <= self.log_start || !self.config.delete || self.config.is_tiered {
-            return false;
-        }
-        let size_from_start = || self.segments.range(self.base_of_segment(start)..).map(|(_, it)| u64::from(it.size));
-        if self.size_limit().is_some_and(|limit| self.config.compact || size_from_start().sum::<u64>() >= limit) {
-            return false;
-        }
-        let cutoff_ms = self.lenient_cutoff_ms(now);
-        self.segments.range(self.base_of_segment(self.log_start)..start).any(|(base, segment)| {
-            let latest_ms = match self.segment_end(*base) <= start {
-                true => Some(segment.max_timestamp.map_or(segment.modified_ms, |latest| latest.timestamp)),
-                // The segment's later batches may lie above the start.
-                false => segment.first_timestamp,
+    /// Bounds the largest timestamp of the records below `end`. It reads no file, so the bounds differ if `end` lies inside a segment.
+    pub fn latest_ms_below(&self, end: Offset) -> TimeBounds {
+        let (mut low, mut high) = (i64::MIN, i64::MIN);
+        let segments = self.segments.range(self.base_of_segment(self.log_start)..);
+        for (base, segment) in segments.take_while(|(base, _)| **base < end).filter(|(_, it)| it.size > 0) {
+            let latest_ms = segment.max_timestamp.map_or(segment.modified_ms, |latest| latest.timestamp);
+            let known_ms = match self.segment_end(*base) <= end {
+                true => Some(latest_ms),
+                false => segment.time_index.last_below(end).map(|stamp| stamp.timestamp).max(segment.first_timestamp),
             };
-            segment.size > 0 && latest_ms.is_some_and(|ms| ms >= cutoff_ms)
-        })
+            (low, high) = (low.max(known_ms.unwrap_or(low)), high.max(latest_ms));
+        }
+        TimeBounds { low, high }
+    }
+
+    /// Whether this replica's retention keeps some of the records below `end`, whose largest timestamp is `latest_ms`. The replicas
+    /// of a tiered topic agree on their retention, and the sizes of compacted logs cannot be compared.
+    pub fn keeps_records_below(&self, end: Offset, latest_ms: i64, now: Now) -> bool {
+        if end <= self.log_start || !self.config.delete || self.config.is_tiered {
+            return false;
+        }
+        let size_above = || {
+            let segments = self.segments.range(self.base_of_segment(end)..).filter(|_| end < self.next_offset);
+            segments.map(|(_, segment)| u64::from(segment.size.saturating_sub(segment.index.floor(end)))).sum::<u64>()
+        };
+        let is_surplus = self.size_limit().is_some_and(|limit| self.config.compact || size_above() >= limit);
+        !is_surplus && latest_ms > i64::MIN && latest_ms >= self.lenient_cutoff_ms(now)
     }
 
     /// It reads no file, so a segment whose largest timestamp is not in memory has the age of its last write.

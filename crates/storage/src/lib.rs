@@ -64,7 +64,7 @@ pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode}
 pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};
 pub use export::{EarlierTransactions, ExportedBatches, ExportedSegment, SegmentExport};
 pub use flush::FlushWork;
-pub use leader_start::LeaderStart;
+pub use leader_start::{LeaderStart, TimeBounds};
 pub use local_batches::LocalBatches;
 pub use log::{AppendError, AppendInfo, AppendOrigin, Log, OutOfRange, ReadPlan, StorageError, TimestampOffset};
 pub use log_dir::{

@@ -167,14 +167,15 @@ fn followers_keep_the_records_that_only_their_leader_has_expired() {
     assert_eq!([leader, lagging].map(|id| cluster.expired_by_leader(id).len()), [0, 0]);
 }
 
-/// The leader has the records in several segments, or in one that later records share.
+/// The leader has the records in several segments, in one that later records share, or in one that exceeds the size limit.
 #[test]
 fn a_leader_is_needed_while_a_follower_has_expired_its_records_early() {
-    for segment_bytes in ["150", "1000000"] {
+    for setting in [("internal.segment.bytes", "150"), ("retention.bytes", "-1"), ("retention.bytes", "4500")] {
         let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
         cluster.run_until_ready();
-        let topic = cluster.create_topic_with(1, "t", 1, 3, &[("internal.segment.bytes", segment_bytes)]);
-        (0..5).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "early"));
+        let topic = cluster.create_topic_with(1, "t", 1, 3, &[setting, ("index.interval.bytes", "100")]);
+        let count = if setting.1 == "4500" { 100 } else { 5 };
+        (0..count).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "early"));
         let [leader, wrong, other] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
         assert!(stop_verdict_of(&mut cluster, leader).may_stop);
         cluster.shorten_retention(wrong);
@@ -183,8 +184,16 @@ fn a_leader_is_needed_while_a_follower_has_expired_its_records_early() {
         assert!(lines.starts_with("no:") && lines.contains("has deleted too early: t-0"), "{lines}");
         assert!(stop_verdict_of(&mut cluster, other).may_stop);
 
+        // In the second case, the move ends when the follower joins the ISR.
+        if setting.1 == "-1" {
+            cluster.kill(wrong);
+            cluster.run(12_000);
+        }
         cluster.reassign(leader, vec![wrong]);
-        cluster.run(5_000);
+        if setting.1 == "-1" {
+            cluster.start(wrong);
+        }
+        cluster.run(15_000);
         cluster.expect_told(&chronicle::Subject::Everything, &[&format!("broker {leader} keeps its old log of t-0")]);
     }
 }

@@ -191,7 +191,7 @@ export interface Group extends GroupLag {
   members: { id: string; instance: string | null; client: string; host: string; partitions: number }[];
   partitions: {
     topic: string; partition: number; committed: number | null; start: number | null; end: number | null; lag: number | null; lag_ms: number | null;
-    unknown: "unavailable" | "no-commit" | "beyond-end" | "truncated" | null; waiting: number; is_lag_ms_partial: boolean; owner: string | null; owner_count: number;
+    unknown: "unavailable" | "no-commit" | "beyond-end" | "truncated" | "maybe-deleted" | null; waiting: number; is_lag_ms_partial: boolean; owner: string | null; owner_count: number;
   }[];
   partition_count: number;
   unknown: string[];

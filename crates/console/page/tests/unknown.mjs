@@ -50,6 +50,13 @@ export async function unknownAge({ browser, cluster }) {
   await browser.visit(`${cluster.page(1)}#/group/ages`);
   await browser.says(/Behind by\s+≥/);
   await browser.inspect("unknown-age");
+  // A partition without a commit does not turn to a lag of 0 when its records are deleted.
+  cluster.tool("topics --create --topic emptied --partitions 2");
+  await cluster.api("groups/absent/offsets", { body: { topic: "emptied", partitions: [0], to: "latest" } });
+  await cluster.write("emptied", 1, [{ value: "unread" }]);
+  assert.equal((await cluster.api("topics/emptied/records?confirm=emptied", { body: {}, method: "DELETE" })).status, 200);
+  assert.deepEqual(await lagOf(cluster, "absent"), [0, true]);
+  assert.equal((await cluster.api("groups/absent")).partitions[1].unknown, "maybe-deleted");
 }
 
 export async function lostCommit({ browser, cluster }) {

@@ -48,7 +48,8 @@ pub fn reassign(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<St
 fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Option<Vec<i32>>>) -> Result<()> {
     let running = action.session.client.reassignments()?;
     // The controller fences a broker only seconds after it has fallen silent.
-    let Survey { silent, reports, .. } = Survey::take(action.session)?;
+    let survey = Survey::take(action.session)?;
+    let Survey { silent, reports, .. } = &survey;
     let nodes = action.session.client.describe_cluster(true)?.nodes;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
@@ -85,12 +86,7 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 "The in-sync replicas that {topic}-{partition} keeps do not answer, so this may delete its only reachable copy."
             ));
         }
-        let short = reports.values().flat_map(|report| &report.short_followers);
-        for (.., id) in short.filter(|(name, number, id)| (name, number) == (topic, partition) && new.contains(id)) {
-            action.warn(format!(
-                "Broker {id} has deleted records of {topic}-{partition} too early. They leave the log if it leads."
-            ));
-        }
+        warn_of_short_followers(action, &survey, (topic, *partition), new);
         for id in new.iter().filter(|id| silent.contains(id)) {
             action.warn(format!("Broker {id} does not answer."));
         }
@@ -114,6 +110,16 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     Ok(())
 }
 
+/// `brokers` may lead the partition after the change.
+fn warn_of_short_followers(action: &mut Action<'_>, survey: &Survey, (topic, partition): (&str, i32), brokers: &[i32]) {
+    let short = survey.reports.values().flat_map(|report| &report.short_followers);
+    for (.., id) in short.filter(|(name, number, id)| name == topic && *number == partition && brokers.contains(id)) {
+        action.warn(format!(
+            "Broker {id} has deleted records of {topic}-{partition} too early. They leave the log if it leads."
+        ));
+    }
+}
+
 fn warn_of_less_protection(action: &mut Action<'_>, old: &[i32], new: &[i32], nodes: &[ClusterNode]) {
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let spread = |replicas: &[i32]| RackSpread::of(replicas.iter().map(|id| node(id)?.rack.as_deref()).collect());
@@ -135,13 +141,17 @@ pub fn elect(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<Strin
     }
     body.refuse_null("partitions")?;
     let partitions = action.partitions(topic, body.ids("partitions")?)?;
+    let survey = Survey::take(action.session)?;
     for number in &partitions {
         let Some(partition) = action.session.client.metadata.partition(topic, *number).cloned() else { continue };
         let (subject, leader) = (format!("leader of {topic}-{number}"), Some(partition.leader).filter(|id| *id >= 0));
         match partition.replicas.first().copied() {
             _ if is_unclean && leader.is_none() => action.record_change(subject, leader, "any running replica"),
             preferred if is_unclean || preferred == leader => {}
-            Some(preferred) if partition.isr.contains(&preferred) => action.record_change(subject, leader, preferred),
+            Some(preferred) if partition.isr.contains(&preferred) => {
+                warn_of_short_followers(action, &survey, (topic, *number), &[preferred]);
+                action.record_change(subject, leader, preferred);
+            }
             _ => action.warn(format!("The preferred replica of {topic}-{number} is not in sync, so it cannot lead.")),
         }
     }

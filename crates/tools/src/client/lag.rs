@@ -41,10 +41,6 @@ pub enum Lag {
         deleted: i64,
         left: i64,
     },
-    /// The position does not show whether the group had finished the deleted records.
-    MaybeOvertaken {
-        left: i64,
-    },
     Unknown(Doubt),
 }
 
@@ -54,6 +50,8 @@ pub enum Doubt {
     Unavailable(&'static str),
     NoCommit,
     BeyondEnd,
+    /// The position does not show whether the group had finished the deleted records.
+    MaybeOvertaken,
     /// See [`super::CommitCheck`].
     Truncated,
 }
@@ -103,7 +101,7 @@ impl Position {
                 return Lag::Unknown(Doubt::Unavailable("the coordinator reports no lag"));
             }
             Position::Uncommitted if log.records() > 0 => return Lag::Unknown(Doubt::NoCommit),
-            Position::Uncommitted if log.end > 0 => return Lag::MaybeOvertaken { left: 0 },
+            Position::Uncommitted if log.end > 0 => return Lag::Unknown(Doubt::MaybeOvertaken),
             Position::Uncommitted => return Lag::Known(0),
             Position::Committed(commit) => (commit.offset, log.end.saturating_sub(commit.offset)),
             Position::Shared { start_offset, lag: Some(lag) } => (start_offset, lag),
@@ -117,7 +115,7 @@ impl Position {
             Lag::Overtaken { deleted, left: log.records() }
         } else {
             // A share group's stored start offset can lie before records that it has finished.
-            Lag::MaybeOvertaken { left: with_waiting(unfinished) }
+            Lag::Unknown(Doubt::MaybeOvertaken)
         }
     }
 }
@@ -139,12 +137,12 @@ mod tests {
             (at(2), 10, 10, Lag::Overtaken { deleted: 8, left: 0 }),
             (Position::Uncommitted, 0, 0, Lag::Known(0)),
             (Position::Uncommitted, 3, 9, Lag::Unknown(Doubt::NoCommit)),
-            (Position::Uncommitted, 9, 9, Lag::MaybeOvertaken { left: 0 }),
+            (Position::Uncommitted, 9, 9, Lag::Unknown(Doubt::MaybeOvertaken)),
             (shared(7, 1), 5, 10, Lag::Known(1)),
             (shared(0, 0), 5, 10, Lag::Known(0)),
             // Ten records after the stored start offset are finished.
             (shared(0, 10), 18, 20, Lag::Overtaken { deleted: 8, left: 2 }),
-            (shared(0, 10), 10, 20, Lag::MaybeOvertaken { left: 10 }),
+            (shared(0, 10), 10, 20, Lag::Unknown(Doubt::MaybeOvertaken)),
         ] {
             assert_eq!(position.lag(LogRange::new(start, end, end)), lag);
         }

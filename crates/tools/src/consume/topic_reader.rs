@@ -102,7 +102,8 @@ impl<'a> TopicReader<'a> {
         output.release()?;
         match self.command.start {
             _ if follows => self.follow(positions, output),
-            Start::Last(_) | Start::End => Ok(()),
+            // These records were read at once, without waiting for the output.
+            Start::Last(..=SORTED_MAX) | Start::End => Ok(()),
             _ if has_holes => self.print_replacements(positions, output),
             _ => Ok(()),
         }

@@ -56,7 +56,7 @@ impl PartitionLag {
         Some(match self.lag {
             Lag::Known(_) => return None,
             Lag::Overtaken { .. } => "records were deleted unread",
-            Lag::MaybeOvertaken { .. } => "records may have been deleted unread",
+            Lag::Unknown(Doubt::MaybeOvertaken) => "records may have been deleted unread",
             Lag::Unknown(Doubt::Unavailable(reason)) => reason,
             Lag::Unknown(Doubt::NoCommit) => "no committed offset",
             Lag::Unknown(Doubt::BeyondEnd) => "the offset is beyond the end of the log",

@@ -20,7 +20,8 @@ const WARN_MS = 60_000;
 const BAD_MS = 600_000;
 const OVERVIEW_ROWS = 5;
 
-const UNKNOWN_LAG = { "unavailable": "offsets unavailable", "no-commit": "no commit", "beyond-end": "commit beyond the end", "truncated": "commit in lost records" };
+const UNKNOWN_LAG = { "unavailable": "offsets unavailable", "no-commit": "no commit", "beyond-end": "commit beyond the end", "truncated": "commit in lost records",
+  "maybe-deleted": "records may be deleted unread" };
 
 function delay({ lag_ms: ms, is_lag_ms_partial: isPartial }: Pick<GroupLag, "lag_ms" | "is_lag_ms_partial">): Child {
   return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "unknown" : (isPartial ? "≥\u00a0" : "") + duration(ms));
