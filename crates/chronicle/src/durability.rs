@@ -108,7 +108,7 @@ fn describe_new_bounds(node: i32, what: &EventKind) -> Option<(String, String)> 
             format!("retention on broker {node} deleted {} of ", extent(*from, to.saturating_sub(1), 0)),
             format!(
                 " only because its clock had jumped forward by {}. If the clock is wrong, correct it before more records expire; \
-                 restore the deleted ones from their source or a backup.",
+                 another replica, its quarantine or a stray log may still have the deleted ones.",
                 duration(*jump_ms)
             ),
         ),

@@ -181,7 +181,7 @@ impl Log {
         let segments = self.segments.range(self.base_of_segment(self.log_start)..);
         for (base, segment) in segments.take_while(|(base, _)| **base < end).filter(|(_, it)| it.size > 0) {
             let latest_ms = segment.max_timestamp.map_or(segment.modified_ms, |latest| latest.timestamp);
-            let known_ms = match self.segment_end(*base) <= end {
+            let known_ms = match self.segment_end(*base).min(self.next_offset) <= end {
                 true => Some(latest_ms),
                 false => segment.time_index.last_below(end).map(|stamp| stamp.timestamp).max(segment.first_timestamp),
             };

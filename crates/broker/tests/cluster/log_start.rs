@@ -171,9 +171,11 @@ fn followers_keep_the_records_that_only_their_leader_has_expired() {
 #[test]
 fn a_leader_is_needed_while_a_follower_has_expired_its_records_early() {
     for setting in [("internal.segment.bytes", "150"), ("retention.bytes", "-1"), ("retention.bytes", "4500")] {
-        let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
+        let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, &format!("{RETENTION}log.retention.ms=200000\n"));
         cluster.run_until_ready();
-        let topic = cluster.create_topic_with(1, "t", 1, 3, &[setting, ("index.interval.bytes", "100")]);
+        let topic = cluster.create_topic_with(1, "t", 1, 3, &[setting]);
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "about to expire");
+        cluster.run(150_000);
         let count = if setting.1 == "4500" { 100 } else { 5 };
         (0..count).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "early"));
         let [leader, wrong, other] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
