@@ -39,8 +39,8 @@ pub struct LoadReport {
     pub has_orphaned_logs: bool,
     /// The internal topics that clients have lately needed and that cannot be created.
     pub missing_topics: Vec<String>,
-    /// The first of the broker's [`crate::EventKind::ShortFollower`]s, as topic, partition and broker.
-    pub short_followers: Vec<(String, i32, i32)>,
+    /// The brokers of this broker's [`crate::EventKind::ShortFollower`]s.
+    pub short_followers: Vec<i32>,
 }
 
 /// A tiered partition that the broker leads.
@@ -197,10 +197,7 @@ impl LoadReport {
         w.bool(self.has_unconfirmed_dir);
         w.bool(self.has_orphaned_logs);
         write_list(&mut w, &self.missing_topics, |w, topic| w.string(true, topic));
-        write_list(&mut w, &self.short_followers, |w, (topic, partition, broker)| {
-            w.string(true, topic);
-            [*partition, *broker].into_iter().for_each(|number| w.i32(number));
-        });
+        write_list(&mut w, &self.short_followers, |w, broker| w.i32(*broker));
         w.finish_inline().unwrap_or_default()
     }
 
@@ -243,10 +240,7 @@ impl LoadReport {
             has_unconfirmed_dir: !r.rest().is_empty() && r.bool()?,
             has_orphaned_logs: !r.rest().is_empty() && r.bool()?,
             missing_topics: if r.rest().is_empty() { Vec::new() } else { read_list(r, text)? },
-            short_followers: match r.rest() {
-                [] => Vec::new(),
-                _ => read_list(r, |r| Ok((text(r)?, r.i32()?, r.i32()?)))?,
-            },
+            short_followers: if r.rest().is_empty() { Vec::new() } else { read_list(r, |r| r.i32())? },
         })
     }
 }
@@ -283,7 +277,7 @@ mod tests {
             has_failed_dir: false,
             has_unconfirmed_dir: false,
             has_orphaned_logs: true,
-            short_followers: vec![("t".into(), 3, 2)],
+            short_followers: vec![2],
             missing_topics: vec!["__consumer_offsets".into()],
             remote_problems: vec!["slow".into()],
             tiered: vec![TieredLoad {

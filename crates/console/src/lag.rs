@@ -214,7 +214,7 @@ impl TimestampLookup<'_> {
         let mut found = session.timestamps.get(&key).or(self.previous.get(&key)).copied();
         let (mut reader, _) = session.read(topic);
         let (mut next, reads_max) = (offsets.start, READS_MAX.min(self.reads + BATCHES_MAX));
-        // This is the next offset if every batch so far was a marker.
+        // The record has this offset unless compaction has left a gap.
         let mut expected = offsets.start;
         while found.is_none() && next < offsets.end {
             if self.reads >= reads_max || Instant::now() >= self.deadline || self.denied.contains(&key.0) {
@@ -229,7 +229,8 @@ impl TimestampLookup<'_> {
             if let Err(ReadError::Denied(_)) = read {
                 self.denied.insert(key.0);
             }
-            (next, expected) = (read.ok()?, expected + 1);
+            let progress = read.ok()?;
+            (next, expected) = (progress.next_offset, expected + progress.markers);
         }
         session.timestamps.extend(found.map(|found| (key, found)));
         found.or(Some(NextRecord { timestamp: now_ms, follows_gap: expected < offsets.end }))

@@ -62,11 +62,14 @@ impl Survey {
             );
             all.extend(report.has_unconfirmed_dir.then(|| (id, format!("A disk of broker {id} may not be mounted."))));
         }
-        let short = self.reports.values().flat_map(|report| &report.short_followers);
-        for id in BTreeSet::from_iter(short.map(|(.., broker)| *broker)) {
-            all.push((id, format!("Broker {id} has deleted records that the leader's retention keeps.")));
-        }
+        all.extend(self.short_followers());
         all
+    }
+
+    /// Returns a sentence for each broker that has expired records early.
+    pub fn short_followers(&self) -> BTreeMap<i32, String> {
+        let ids = self.reports.values().flat_map(|report| &report.short_followers);
+        ids.map(|id| (*id, format!("Broker {id} has deleted records that the leader's retention keeps."))).collect()
     }
 
     /// Returns a sentence for each internal topic that cannot be created.

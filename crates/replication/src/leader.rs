@@ -225,7 +225,10 @@ impl Partition {
     /// records leave the log if such a follower is elected.
     pub fn short_followers(&self, now: Now) -> impl Iterator<Item = NodeId> {
         let is_short = move |id: &NodeId| {
-            self.follower_head(*id).is_some_and(|(start, ms)| self.log.keeps_records_below(start, ms.low, now))
+            self.follower_head(*id).is_some_and(|(start, ms)| {
+                let latest_ms = if self.log.splits_unread_segment(start) { ms.high } else { ms.low };
+                self.log.keeps_records_below(start, latest_ms, now)
+            })
         };
         self.state.isr.iter().copied().filter(is_short)
     }

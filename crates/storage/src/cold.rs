@@ -261,7 +261,7 @@ impl ColdRead {
                 }))
             }
             Query::Age(check) => {
-                self.segments.values_mut().for_each(|segment| _ = segment.largest_timestamp());
+                self.segments.values_mut().for_each(|it| _ = (it.largest_timestamp(), it.first_batch_timestamp()));
                 check.run(&*self.disk).map(|_| ReadAnswer::Nothing)
             }
         }

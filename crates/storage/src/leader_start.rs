@@ -190,6 +190,12 @@ impl Log {
         TimeBounds { low, high }
     }
 
+    /// Whether `offset` lies inside a segment whose first timestamp is not in memory. Retention reads that of the oldest segment.
+    pub fn splits_unread_segment(&self, offset: Offset) -> bool {
+        let last = self.segments.range(..offset).next_back();
+        last.is_some_and(|(base, it)| offset < self.segment_end(*base) && it.size > 0 && it.first_timestamp.is_none())
+    }
+
     /// Whether this replica's retention keeps some of the records below `end`, whose largest timestamp is `latest_ms`. The replicas
     /// of a tiered topic agree on their retention, and the sizes of compacted logs cannot be compared.
     pub fn keeps_records_below(&self, end: Offset, latest_ms: i64, now: Now) -> bool {

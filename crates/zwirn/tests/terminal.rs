@@ -118,7 +118,7 @@ fn lag_is_unknown_without_a_commit_or_after_a_deletion() {
     assert_eq!(user.run_words(&["completions", "names", "bash", "zwirn lag "], ""), (0, "g\n".to_owned()));
 }
 
-/// The reader is stopped by a full pipe while all keys get new values and the cleaner removes the old ones.
+/// Full pipes stop the readers while all keys get new values and the cleaner removes the old ones.
 #[test]
 fn an_export_and_a_search_have_the_keys_that_are_compacted_meanwhile() {
     const KEYS: usize = 6_000;
@@ -138,18 +138,22 @@ fn an_export_and_a_search_have_the_keys_that_are_compacted_meanwhile() {
         (response.contains("new."), cursor)
     };
     let mut cursor = search("").1;
-    let mut reader = Command::new(env!("CARGO_BIN_EXE_zwirn"));
-    reader.args(["consume", "c", "--until-end", "--keys", "--bootstrap-server", &user.node.address()]);
-    let mut reader = reader.stdout(Stdio::piped()).spawn().unwrap();
-    reader.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    let readers = [&[][..], &["--last", "200000"]].map(|start| {
+        let mut reader = Command::new(env!("CARGO_BIN_EXE_zwirn"));
+        reader.args(["consume", "c", "--until-end", "--keys", "--bootstrap-server", &user.node.address()]).args(start);
+        let mut reader = reader.stdout(Stdio::piped()).spawn().unwrap();
+        reader.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        reader
+    });
     write("key", "new.");
     write("filler", "....");
     let is_cleaned = || !user.run_words(&["consume", "c", "--until-end"], "").1.contains("old.");
     assert!((0..600).any(|_| is_cleaned()));
 
-    let output = reader.wait_with_output().unwrap();
-    assert!(output.status.success());
-    assert_eq!(String::from_utf8_lossy(&output.stdout).lines().filter(|line| line.ends_with("new.")).count(), KEYS);
+    for output in readers.map(|reader| reader.wait_with_output().unwrap()) {
+        let renewed = String::from_utf8_lossy(&output.stdout).lines().filter(|line| line.ends_with("new.")).count();
+        assert_eq!((output.status.code(), renewed), (Some(0), KEYS));
+    }
     loop {
         let (is_found, next) = search(&format!("key=key5000&cursor={}", cursor.expect("the search has more to do")));
         if is_found {

@@ -200,6 +200,27 @@ fn a_leader_is_needed_while_a_follower_has_expired_its_records_early() {
     }
 }
 
+/// The follower's start lies inside a sealed segment, of which a restarted leader has read nothing.
+#[test]
+fn a_restarted_leader_is_still_needed_for_the_records_that_a_follower_has_expired() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &[("internal.segment.bytes", "1000")]);
+    (0..5).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "early"));
+    let [leader, other, wrong] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+    cluster.shorten_retention(wrong);
+    cluster.restart_with_file(wrong, RETENTION);
+    (0..20).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "late"));
+    for settings in ["log.initial.task.delay.ms=3600000\n", RETENTION] {
+        let next = if cluster.leader(topic) == leader { other } else { leader };
+        cluster.run(6_000);
+        cluster.restart_with_file(next, settings);
+        cluster.restart_with_file(cluster.leader(topic), settings);
+        assert_eq!(cluster.leader(topic), next);
+        assert!(stop_verdict_of(&mut cluster, next).lines.concat().contains("has deleted too early"));
+    }
+}
+
 /// One follower applies the topic's retention long before its leader does.
 #[test]
 fn a_leader_is_not_needed_for_records_that_have_expired() {

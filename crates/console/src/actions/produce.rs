@@ -66,12 +66,11 @@ pub fn produce(action: &mut Action<'_>, topic: &str, json: &Value) -> Result<Str
     let partition = choose_partition(&action.session.client, topic, &partitions, record.key.as_deref(), now_ms);
     let leader = action.session.client.metadata.leader(topic, partition);
     let leader = leader.ok_or_else(|| ActionError::conflict(format!("{topic}-{partition} has no leader")))?;
-    if action.session.client.cleanup_policy(topic).is_some_and(|policy| policy.contains("compact")) {
-        if record.key.is_none() {
-            return Err(format!("{topic} is compacted, so a record needs a key").into());
-        } else if body.has("copy") {
-            action.warn("The topic is compacted, so the copy replaces any newer value or tombstone of its key.");
-        }
+    let policy = action.session.client.cleanup_policy(topic);
+    if record.key.is_none() && policy.as_ref().is_some_and(|policy| policy.contains("compact")) {
+        return Err(format!("{topic} is compacted, so a record needs a key").into());
+    } else if record.key.is_some() && body.has("copy") && policy.is_none_or(|policy| policy.contains("compact")) {
+        action.warn("In a compacted topic, the copy replaces any newer value or tombstone of its key.");
     }
     describe(action, &record);
     if !action.is_dry_run {

@@ -206,6 +206,8 @@ pub struct Fetch<'a> {
 pub struct ReadProgress {
     /// The offset after the last batch that was read.
     pub next_offset: i64,
+    /// The number of transaction markers that were passed.
+    pub markers: i64,
     /// The size of the batches that overlap the wanted offsets.
     pub bytes_in_range: usize,
     /// The offsets of a batch that is too large to decompress, up to the wanted end, and the reason. The read ends with that batch.
@@ -236,9 +238,9 @@ impl<'a, S: RecordSource> LogReader<'a, S> {
         partition: i32,
         wanted: Range<i64>,
         take: impl FnMut(&Record<'_>) -> Work,
-    ) -> Result<i64, ReadError> {
-        let progress = self.fetch(partition, wanted.start, 1)?.visit(wanted, take)?;
-        progress.skipped.map_or(Ok(progress.next_offset), |(_, shortage)| Err(shortage.into()))
+    ) -> Result<ReadProgress, ReadError> {
+        let mut progress = self.fetch(partition, wanted.start, 1)?.visit(wanted, take)?;
+        progress.skipped.take().map_or(Ok(progress), |(_, shortage)| Err(shortage.into()))
     }
 }
 
@@ -248,7 +250,7 @@ impl Fetch<'_> {
         wanted: Range<i64>,
         mut take: impl FnMut(&Record<'_>) -> Work,
     ) -> Result<ReadProgress, ReadError> {
-        let mut progress = ReadProgress { next_offset: self.offset, bytes_in_range: 0, skipped: None };
+        let mut progress = ReadProgress { next_offset: self.offset, markers: 0, bytes_in_range: 0, skipped: None };
         let (mut unpacker, mut work, mut all_decoding) = (Unpacker::new(self.memory), 0, 0);
         for batch in Batches::new(&self.batches.bytes) {
             let batch = batch?;
@@ -258,6 +260,7 @@ impl Fetch<'_> {
             }
             progress.bytes_in_range += batch.bytes.len();
             if batch.header.is_control() {
+                progress.markers += 1;
                 continue;
             }
             batch.verify_crc()?;

@@ -72,6 +72,7 @@ impl Segment {
                 self.time_index = detached.time_index;
             }
         }
+        self.first_timestamp = self.first_timestamp.or(detached.first_timestamp);
         self.was_used |= detached.was_used;
         is_rebuilt
     }

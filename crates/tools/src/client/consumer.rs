@@ -86,6 +86,8 @@ pub struct Consumer {
     /// Each fetch asks the leader whether its log still has the epoch of the position.
     epochs: BTreeMap<TopicPartition, ReadEpochs>,
     truncations: Vec<(TopicPartition, Range<i64>)>,
+    /// See [`Consumer::take_gap`].
+    has_passed_gap: bool,
     /// Rotates the partition that comes first in a fetch, so that a busy one cannot starve the others.
     turn: usize,
 }
@@ -101,6 +103,7 @@ impl Consumer {
             ends: BTreeMap::new(),
             epochs: BTreeMap::new(),
             truncations: Vec::new(),
+            has_passed_gap: false,
             turn: 0,
         }
     }
@@ -163,6 +166,11 @@ impl Consumer {
     /// Returns the offsets that were read and that a leader has lost since. Their partitions continue at the first of them.
     pub fn take_truncations(&mut self) -> Vec<(TopicPartition, Range<i64>)> {
         std::mem::take(&mut self.truncations)
+    }
+
+    /// Returns whether a poll since the last call has passed offsets that compaction has removed.
+    pub fn take_gap(&mut self) -> bool {
+        std::mem::take(&mut self.has_passed_gap)
     }
 
     pub fn reset(&self) -> Reset {
@@ -418,10 +426,14 @@ impl Consumer {
             let epochs = self.epochs.entry(key.clone()).or_insert_with(|| ReadEpochs::starting_at(position));
             epochs.continue_at(position);
             let batches = Batches::new(data.records.as_ref().map_or(&[] as &[u8], |records| records.bytes()));
+            let mut expected = position;
             for header in
                 batches.map_while(Result::ok).map(|batch| batch.header).take_while(|header| header.base_offset.0 < next)
             {
                 epochs.add(header.partition_leader_epoch.0, header.next_offset().0.min(next));
+                self.has_passed_gap |=
+                    header.base_offset.0 > expected || header.records_count <= header.last_offset_delta;
+                expected = header.next_offset().0;
             }
         }
         self.positions.insert(key, Some(next));

@@ -27,10 +27,8 @@ const REFRESH: Duration = Duration::from_secs(3);
 const WINDOW_FACTOR: i64 = 8;
 /// `--last` sorts up to this many records by time, and prints more of them as they arrive.
 const SORTED_MAX: usize = 100_000;
-/// A read of a compacted topic goes on to the new ends at most this often. A round that is shorter than `CATCH_UP_TIME` is the last,
-/// because a segment would have to roll and be cleaned within it.
+/// A read of a compacted topic goes on to the new ends at most this often.
 const CATCH_UP_ROUNDS: usize = 10;
-const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 
 type Ranges = BTreeMap<i32, Range<i64>>;
 
@@ -98,50 +96,37 @@ impl<'a> TopicReader<'a> {
             ranges = self.narrow_to_last(ranges, count, output)?;
             output.holds_back = count <= SORTED_MAX;
         }
-        let (positions, has_holes) = self.print_ranges(&ranges, output)?;
+        let mut printed = 0;
+        let positions = self.read_ranges(&ranges, output, |message, output| {
+            printed += 1;
+            output.print(message)
+        })?;
         output.release()?;
         match self.command.start {
             _ if follows => self.follow(positions, output),
-            // These records were read at once, without waiting for the output.
-            Start::Last(..=SORTED_MAX) | Start::End => Ok(()),
-            _ if has_holes => self.print_replacements(positions, output),
-            _ => Ok(()),
+            Start::Last(count) if printed >= count => Ok(()),
+            _ => self.print_replacements(positions, output),
         }
-    }
-
-    /// Returns each partition's next offset, and whether an offset had no record.
-    fn print_ranges(
-        &mut self,
-        ranges: &Ranges,
-        output: &mut Output<'_, '_>,
-    ) -> Result<(BTreeMap<i32, i64>, bool), Stop> {
-        let mut unseen = ranges.values().map(|range| (range.end - range.start).max(0)).fold(0, i64::saturating_add);
-        let positions = self.read_ranges(ranges, output, |message, output| {
-            unseen -= 1;
-            output.print(message)
-        })?;
-        Ok((positions, unseen > 0))
     }
 
     /// The cleaner may have removed unread records in favour of newer ones beyond `next`. Without those, their keys would be missing.
     fn print_replacements(&mut self, mut next: BTreeMap<i32, i64>, output: &mut Output<'_, '_>) -> Result<(), Stop> {
         let topic = &self.command.topic;
-        if !self.consumer.client.may_be_compacted(topic) {
+        if !self.consumer.take_gap() || !self.consumer.client.may_be_compacted(topic) {
             return Ok(());
         }
         for _ in 0..CATCH_UP_ROUNDS {
             next.retain(|partition, _| !self.unavailable.contains(partition));
-            let (began, partitions) = (Instant::now(), Vec::from_iter(next.keys().copied()));
+            let partitions = Vec::from_iter(next.keys().copied());
             let ends = self.look_up(&partitions, LATEST, self.command.read_committed)?;
             for partition in partitions.into_iter().filter(|partition| !ends.contains_key(partition)) {
                 self.report_unavailable(partition, output);
             }
             let ranges = ends.into_iter().map(|(partition, end)| (partition, next[&partition]..end)).collect();
-            let (positions, has_holes) = self.print_ranges(&ranges, output)?;
-            if !has_holes || began.elapsed() < CATCH_UP_TIME {
+            next = self.read_ranges(&ranges, output, |message, output| output.print(message))?;
+            if !self.consumer.take_gap() {
                 return Ok(());
             }
-            next = positions;
         }
         output.has_gaps = true;
         output
