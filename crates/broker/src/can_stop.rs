@@ -1,20 +1,21 @@
 //! Decides for the `/can-stop` endpoint whether this node may be stopped now. The partition state comes from the image.
 //! Only the quorum leader knows which voters have caught up, so the node asks it. It also asks the brokers that would take over
-//! for a sign of life, because a frozen broker stays in the ISR for seconds, and for their `min.insync.replicas` if it comes from their files.
+//! for a sign of life, because a frozen broker stays in the ISR for seconds, and for their defaults of `min.insync.replicas` and `cleanup.policy`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
+use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge, removes_more};
 use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use metadata::config::DynamicConfigs;
 use metadata::image::ConfigResource;
 use protocol::codec::decode_all;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
-use protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsResponse};
+use protocol::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
 use protocol::{NodeId, PartitionKey};
 
+use crate::gateway::Gateway;
 use crate::links::Outgoing;
 use crate::replicas::Replicas;
 use crate::settings;
@@ -27,6 +28,7 @@ pub(crate) const BROKER_TIMEOUT_MS: i64 = 2_000;
 /// After this long without a response, the check reports that no controller is available.
 const RESPONSE_TIMEOUT_MS: i64 = 4_000;
 const MIN_ISR: &str = "min.insync.replicas";
+const POLICY: &str = "log.cleanup.policy";
 
 #[derive(Debug, Default)]
 pub(crate) struct StopCheck {
@@ -37,8 +39,8 @@ pub(crate) struct StopCheck {
     next_description_ms: Option<i64>,
     /// Whether each broker that was asked has answered. `None` means that its request is under way.
     brokers: BTreeMap<NodeId, Option<bool>>,
-    /// The brokers that were asked for their `min.insync.replicas`, and their answers.
-    min_isrs: BTreeMap<NodeId, Option<usize>>,
+    /// The brokers' defaults by key. A broker may deny them.
+    defaults: BTreeMap<NodeId, BTreeMap<String, String>>,
     /// When the latest requests were sent, and when the latest response arrived.
     asked_ms: Option<i64>,
     answered_ms: i64,
@@ -52,7 +54,7 @@ pub(crate) enum Progress {
 }
 
 impl StopCheck {
-    pub fn poll(&mut self, replicas: &Replicas, world: &World<'_>) -> Progress {
+    pub fn poll(&mut self, replicas: &Replicas, gateway: &Gateway, world: &World<'_>) -> Progress {
         let (node, now_ms) = (world.config.node_id, world.now.mono_ms);
         if self.next_description_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
             self.asked_ms = Some(now_ms);
@@ -63,7 +65,10 @@ impl StopCheck {
         }
         match (&self.quorum, self.asked_ms) {
             (Some(quorum), _) if now_ms - self.answered_ms <= FRESH_MS => {
-                let verdict = judge(&self.facts(quorum, replicas, world));
+                let lacking_listener = gateway.missing_listeners(world).into_iter().map(|(id, _)| id).collect();
+                let mut state = ClusterState { lacking_listener, ..self.facts(quorum, replicas, world) };
+                state.other_policies = self.other_policies(&state.partitions, world);
+                let verdict = judge(&state);
                 // The next question may follow the stop of another node, so it gets a new check.
                 *self = StopCheck::default();
                 Progress::Done(verdict)
@@ -76,24 +81,17 @@ impl StopCheck {
             }
             _ => {
                 *self = StopCheck { asked_ms: Some(now_ms), ..StopCheck::default() };
-                Progress::Ask(
-                    describe_quorum(),
-                    successors(world).into_iter().map(|id| (id, self.ask(id, world))).collect(),
-                )
+                Progress::Ask(describe_quorum(), successors(world).into_iter().map(|id| (id, self.ask(id))).collect())
             }
         }
     }
 
-    fn ask(&mut self, broker: NodeId, world: &World<'_>) -> Outgoing {
+    fn ask(&mut self, broker: NodeId) -> Outgoing {
         self.brokers.insert(broker, None);
-        if dynamic_min_isr(broker, world).is_some() {
-            return Outgoing::within((0, 0), ApiVersionsRequest::default());
-        }
-        self.min_isrs.insert(broker, None);
         let resource = DescribeConfigsResource {
             resource_type: ConfigResource::BROKER,
             resource_name: broker.to_string().into(),
-            configuration_keys: Some(vec![MIN_ISR.into()]),
+            configuration_keys: Some(vec![MIN_ISR.into(), POLICY.into()]),
             ..Default::default()
         };
         Outgoing::new(DescribeConfigsRequest { resources: vec![resource], ..Default::default() })
@@ -102,10 +100,12 @@ impl StopCheck {
     /// `response` is the version and the body, if the broker has answered.
     pub fn on_broker_result(&mut self, broker: NodeId, response: Option<(i16, &[u8])>, now: Now) {
         self.brokers.insert(broker, Some(response.is_some()));
-        if let (Some(min_isr), Some((version, body))) = (self.min_isrs.get_mut(&broker), response) {
+        if let Some((version, body)) = response {
             let response = decode_all::<DescribeConfigsResponse<'_>>(body, version).unwrap_or_default();
-            let config = response.results.iter().flat_map(|result| &result.configs).find(|it| it.name == MIN_ISR);
-            *min_isr = config.and_then(|config| config.value.as_deref()?.parse().ok());
+            let configs = response.results.iter().flat_map(|result| &result.configs);
+            let values =
+                configs.filter_map(|config| Some((config.name.to_string(), config.value.as_deref()?.to_owned())));
+            self.defaults.insert(broker, values.collect());
         }
         self.answered_ms = now.mono_ms;
     }
@@ -190,11 +190,36 @@ impl StopCheck {
                 .collect(),
             offline_replicas,
             gaps: successors(world).into_iter().filter_map(gap).collect(),
+            ..ClusterState::default()
         }
     }
 
+    fn other_policies(&self, partitions: &[HostedPartition], world: &World<'_>) -> BTreeMap<i32, String> {
+        let mut found = BTreeMap::new();
+        for partitions in partitions.chunk_by(|a, b| a.topic == b.topic) {
+            let topic = &partitions[0].topic;
+            if world.image.topic_configs(topic).is_some_and(|own| own.contains_key("cleanup.policy")) {
+                continue;
+            }
+            let policy = settings::topic_config(world.image, world.config, topic).cleanup_policy;
+            let own = [policy.compact.then_some("compact"), policy.delete.then_some("delete")]
+                .map(Option::unwrap_or_default)
+                .concat();
+            let differs = |id: &&i32| {
+                self.defaults
+                    .get(&NodeId(**id))
+                    .and_then(|all| all.get(POLICY))
+                    .is_some_and(|other| removes_more(other, &own))
+            };
+            found.extend(
+                partitions.iter().flat_map(|hosted| &hosted.isr).filter(differs).map(|id| (*id, topic.clone())),
+            );
+        }
+        found
+    }
+
     fn min_isr_of(&self, broker: NodeId, world: &World<'_>) -> Option<usize> {
-        dynamic_min_isr(broker, world).or_else(|| *self.min_isrs.get(&broker)?)
+        dynamic_min_isr(broker, world).or_else(|| self.defaults.get(&broker)?.get(MIN_ISR)?.parse().ok())
     }
 
     fn gap(&self, broker: NodeId, lacks_min_isr: bool) -> Option<String> {

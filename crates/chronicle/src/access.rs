@@ -120,6 +120,7 @@ impl<'a> Viewer<'a> {
             ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } | LogsOrphaned { .. } => true,
             OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } | RemoteBacklog { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
+            ListenerMissing { listener, .. } => self.hide(listener, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),
             SlowDisk { what: text, .. } | DirectoryFailed { error: text, .. } => self.hide_partition_names(text),
             ReplacementBlocked { example, .. } => self.hide_partition_names(example),
@@ -148,7 +149,6 @@ impl<'a> Viewer<'a> {
             }
             WriteRefused { .. } | BlockingTransaction { .. } => self.redact_client(event),
             StrandedClient { .. } | ReaderOvertaken { .. } => self.redact_client(event),
-
             OpenTransaction { transactional_id: id, .. } => self.may(&[DescribeTransactionalId(id)]),
             EpochRevoked { transactional_id: id, topics, .. } | ProducerFenced { transactional_id: id, topics, .. } => {
                 self.may(&[DescribeTransactionalId(id)]) && self.hide_topics(topics)

@@ -38,6 +38,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         scope.quorum().into_iter().collect(),
         scope.fenced_brokers(),
         scope.directories(),
+        scope.missing_listeners(),
         scope.uncreated_topics(),
         scope.offline_partitions().into_iter().collect(),
         scope.leaderless(),
@@ -235,6 +236,18 @@ impl Scope<'_> {
             })
         };
         self.all.iter().filter_map(line).collect()
+    }
+
+    /// Any partition can move to such a broker, so this belongs to every subject.
+    fn missing_listeners(&self) -> Vec<String> {
+        let line = |entry: &MergedEvent| match &entry.event.kind {
+            EventKind::ListenerMissing { broker, listener } => Some(format!(
+                "Now broker {broker} lacks the listener {listener}, whose clients cannot use the partitions that it leads. Add \
+                 it to that broker's listeners and advertised.listeners."
+            )),
+            _ => None,
+        };
+        BTreeSet::from_iter(self.all.iter().filter_map(line)).into_iter().collect()
     }
 
     fn short_followers(&self) -> Vec<String> {

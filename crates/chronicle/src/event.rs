@@ -175,6 +175,8 @@ events! {
     ReportTruncated = 111 { has_more_groups: bool }
     /// The node leads the partition. The in-sync follower on `broker` has deleted records that the node's retention keeps.
     ShortFollower = 112 { topic: String, partition: i32, broker: i32 }
+    /// The node has clients on a listener that `broker` lacks.
+    ListenerMissing = 113 { broker: i32, listener: String }
     /// The node has a replica of a partition without a leader. `eligible` are the replicas that are known to be complete, and
     /// `absent` are those that are down or offline.
     NoLeader = 117 { topic: String, partition: i32, eligible: Vec<i32>, absent: Vec<i32> }

@@ -41,6 +41,8 @@ pub struct LoadReport {
     pub missing_topics: Vec<String>,
     /// The brokers of this broker's [`crate::EventKind::ShortFollower`]s.
     pub short_followers: Vec<i32>,
+    /// The brokers that lack a listener on which this one has clients.
+    pub lacking_listener: Vec<i32>,
 }
 
 /// A tiered partition that the broker leads.
@@ -198,6 +200,7 @@ impl LoadReport {
         w.bool(self.has_orphaned_logs);
         write_list(&mut w, &self.missing_topics, |w, topic| w.string(true, topic));
         write_list(&mut w, &self.short_followers, |w, broker| w.i32(*broker));
+        write_list(&mut w, &self.lacking_listener, |w, broker| w.i32(*broker));
         w.finish_inline().unwrap_or_default()
     }
 
@@ -241,6 +244,7 @@ impl LoadReport {
             has_orphaned_logs: !r.rest().is_empty() && r.bool()?,
             missing_topics: if r.rest().is_empty() { Vec::new() } else { read_list(r, text)? },
             short_followers: if r.rest().is_empty() { Vec::new() } else { read_list(r, |r| r.i32())? },
+            lacking_listener: if r.rest().is_empty() { Vec::new() } else { read_list(r, |r| r.i32())? },
         })
     }
 }
@@ -278,6 +282,7 @@ mod tests {
             has_unconfirmed_dir: false,
             has_orphaned_logs: true,
             short_followers: vec![2],
+            lacking_listener: vec![3],
             missing_topics: vec!["__consumer_offsets".into()],
             remote_problems: vec!["slow".into()],
             tiered: vec![TieredLoad {
@@ -298,7 +303,8 @@ mod tests {
         // Some prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        let recent = LoadReport { short_followers: Vec::new(), ..report };
+        let latest = LoadReport { lacking_listener: Vec::new(), ..report };
+        let recent = LoadReport { short_followers: Vec::new(), ..latest.clone() };
         let flagged = LoadReport { missing_topics: Vec::new(), ..recent.clone() };
         let unflagged = LoadReport { has_orphaned_logs: false, ..flagged.clone() };
         let untiered = LoadReport { tiered: Vec::new(), ..unflagged.clone() };
@@ -315,7 +321,8 @@ mod tests {
                 unflagged.clone(),
                 unflagged,
                 flagged,
-                recent
+                recent,
+                latest
             ]
         );
     }

@@ -1,6 +1,6 @@
 //! Decides whether a node can be restarted now, what would be unavailable without it, and what the operator can do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::json::quoted;
 
@@ -36,6 +36,10 @@ pub struct ClusterState {
     pub damaged_replicas: BTreeSet<(String, i32, i32)>,
     /// The followers that have deleted records which the node keeps as their leader, in the same form.
     pub short_followers: BTreeSet<(String, i32, i32)>,
+    /// The brokers that lack a listener on which the node has clients.
+    pub lacking_listener: BTreeSet<i32>,
+    /// The brokers that share a topic with the node, and whose files give it a policy that [`removes_more`], with that topic.
+    pub other_policies: BTreeMap<i32, String>,
     /// A sentence for each part of the state that could not be read.
     pub gaps: Vec<String>,
 }
@@ -122,8 +126,9 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
         verdict.quorum = Some((left, majority));
     }
     let objections = [&verdict.offline, &verdict.under_min_isr, &verdict.awaiting, &verdict.only_damaged];
-    let is_needed =
-        objections.iter().any(|all| !all.is_empty()) || verdict.quorum.is_some() || !cluster.short_followers.is_empty();
+    let is_needed = objections.iter().any(|all| !all.is_empty())
+        || verdict.quorum.is_some()
+        || !successor_faults(cluster).is_empty();
     verdict.is_unknown = !is_needed && !cluster.gaps.is_empty();
     verdict.may_stop = !is_needed && !verdict.is_unknown;
     verdict.lines = lines(&verdict, cluster, lacks_spare_replica, out_of_sync);
@@ -187,7 +192,7 @@ fn lines(
         let (count, names) = named(&verdict.only_damaged);
         out.push(format!("{count} would have only damaged in-sync replicas; they need a repair first: {names}"));
     }
-    out.extend(short_follower_lines(&cluster.short_followers).into_iter().flatten());
+    out.extend(successor_faults(cluster));
     if let Some((left, majority)) = verdict.quorum {
         let left = if left == 1 { "1 controller".to_owned() } else { format!("{left} controllers") };
         out.push(format!(
@@ -219,6 +224,29 @@ fn named(partitions: &[(String, i32)]) -> (String, String) {
     let names: Vec<String> = partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
     let noun = if names.len() == 1 { "partition" } else { "partitions" };
     (format!("{} {noun}", names.len()), abbreviated(&names))
+}
+
+/// Whether a replica with the `other` cleanup policy removes records that one with the `own` policy keeps.
+pub fn removes_more(other: &str, own: &str) -> bool {
+    ["compact", "delete"].iter().any(|policy| other.contains(policy) && !own.contains(policy))
+}
+
+/// Returns the faults of the in-sync replicas that could take over, each followed by its remedy.
+fn successor_faults(cluster: &ClusterState) -> Vec<String> {
+    let mut out = Vec::from_iter(short_follower_lines(&cluster.short_followers).into_iter().flatten());
+    let is_successor = |id: &&i32| cluster.partitions.iter().any(|hosted| hosted.isr.contains(id));
+    if let Some(id) = cluster.lacking_listener.iter().find(is_successor) {
+        out.push(format!("broker {id} could take over, and lacks a listener that this node's clients use"));
+        out.push(format!("to proceed: add the listener, which `zwirn why --broker {id}` names"));
+    }
+    if let Some((id, topic)) = cluster.other_policies.first_key_value() {
+        let topic = sanitize(topic);
+        out.push(format!(
+            "broker {id} could take over, and its log.cleanup.policy removes records of {topic} that this node keeps"
+        ));
+        out.push("to proceed: give all brokers the same log.cleanup.policy; what that broker has removed stays missing there".to_owned());
+    }
+    out
 }
 
 fn short_follower_lines(followers: &BTreeSet<(String, i32, i32)>) -> Option<[String; 2]> {

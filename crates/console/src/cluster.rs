@@ -114,6 +114,7 @@ fn situation(
         failed_disks: failed_disks(survey),
         hidden_records: survey.hidden_records(),
         missing_topics: survey.missing_topics(),
+        lacks_listener: survey.lacks_listener(),
         damaged: survey.damaged(),
         remote_problems: survey.remote_problems(),
         mirrors: mirrors.clone(),

@@ -51,7 +51,7 @@ impl Survey {
         self.reports.values().filter_map(|report| report.gaps.as_ref())
     }
 
-    /// Returns a sentence, with its broker, for each sign that a broker has records which the cluster does not serve, or lacks some that it serves.
+    /// Returns a sentence, with its broker, for each sign that a broker has records which the cluster does not serve, or cannot serve some.
     pub fn hidden_records(&self) -> Vec<(i32, String)> {
         let mut all = Vec::new();
         for (&id, report) in &self.reports {
@@ -62,14 +62,28 @@ impl Survey {
             );
             all.extend(report.has_unconfirmed_dir.then(|| (id, format!("A disk of broker {id} may not be mounted."))));
         }
-        all.extend(self.short_followers());
+        all.extend(self.unfit_brokers());
         all
     }
 
-    /// Returns a sentence for each broker that has expired records early.
-    pub fn short_followers(&self) -> BTreeMap<i32, String> {
-        let ids = self.reports.values().flat_map(|report| &report.short_followers);
-        ids.map(|id| (*id, format!("Broker {id} has deleted records that the leader's retention keeps."))).collect()
+    /// Returns a sentence for each broker that should not become a leader.
+    pub fn unfit_brokers(&self) -> BTreeMap<i32, String> {
+        let mut all = BTreeMap::new();
+        for report in self.reports.values() {
+            let short = |id: &i32| (*id, format!("Broker {id} has deleted records that the leader's retention keeps."));
+            all.extend(
+                report
+                    .lacking_listener
+                    .iter()
+                    .map(|id| (*id, format!("Broker {id} lacks a listener that clients use."))),
+            );
+            all.extend(report.short_followers.iter().map(short));
+        }
+        all
+    }
+
+    pub fn lacks_listener(&self) -> bool {
+        self.reports.values().any(|report| !report.lacking_listener.is_empty())
     }
 
     /// Returns a sentence for each internal topic that cannot be created.

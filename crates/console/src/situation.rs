@@ -30,6 +30,8 @@ pub struct ClusterState {
     pub hidden_records: Vec<(i32, String)>,
     /// See [`crate::load::Survey::missing_topics`].
     pub missing_topics: BTreeSet<String>,
+    /// A broker lacks a listener that clients use.
+    pub lacks_listener: bool,
     pub mirrors: MirrorHealth,
     pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
@@ -190,6 +192,9 @@ impl ClusterState {
                 "Consumers may have to wait at the damaged records of {}.",
                 partitions(self.damaged.len())
             ));
+        }
+        if self.lacks_listener {
+            sentences.push("That excludes clients whose listener is missing on a partition's leader.".to_owned());
         }
         if !self.missing_topics.is_empty() {
             sentences

@@ -1,5 +1,5 @@
 //! Observes clients for `zwirn why`: those that are throttled or refused, members that leave a group but stay connected,
-//! and clients that never arrive at the advertised address. No decision depends on this.
+//! and clients that never arrive at the advertised address. The broker itself decides nothing by this.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
@@ -193,6 +193,22 @@ impl Gateway {
         if all.len() < CLIENTS_MAX {
             all.insert(key, Lookup { conn, listener, topic, group, is_only_here, first_ms, last_ms: now_ms, retries });
         }
+    }
+
+    /// Returns each unfenced broker that lacks a listener on which this one has clients, with the listener's name.
+    pub fn missing_listeners(&self, world: &World<'_>) -> Vec<(i32, String)> {
+        let own = world.image.brokers.get(&world.config.node_id).into_iter().flat_map(|broker| &broker.endpoints);
+        let mut missing = Vec::new();
+        for name in own.map(|endpoint| &endpoint.name) {
+            let lacking =
+                world.image.brokers.values().filter(|broker| !broker.fenced && broker.endpoint(name).is_none());
+            let is_on = |index| self.connections.listener(Some(index)).is_some_and(|it| it.eq_ignore_ascii_case(name));
+            let has_clients = || !self.connections.select(|conn| conn.is_client() && is_on(conn.listener)).is_empty();
+            if lacking.clone().next().is_some() && has_clients() {
+                missing.extend(lacking.map(|broker| (broker.id.0, name.clone())));
+            }
+        }
+        missing
     }
 
     /// Returns the clients that need this broker, know its advertised address and have not come there.

@@ -52,6 +52,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], history: &mut LoadHistory, so
         report.has_unconfirmed_dir = replicas.dirs().unconfirmed_mark().is_some();
         report.has_orphaned_logs = replicas.orphaned_logs() > 0;
         report.missing_topics = topic_creation.lately_refused(&call.world);
+        report.lacking_listener.extend(gateway.missing_listeners(&call.world).into_iter().map(|(id, _)| id));
         let sizes = replicas.sizes();
         for dir in replicas.dirs().measured_dirs(call.world.config) {
             let (growth, growth_window_ms) = history.disk_growth(&dir.path);

@@ -72,6 +72,8 @@ impl ConditionSources<'_> {
         out.extend(self.shares.conditions(query, self.replicas, world));
         out.extend(self.topic_creation.conditions(query, world));
         out.extend(self.gateway.stranded_clients(world));
+        let missing = self.gateway.missing_listeners(world).into_iter();
+        out.extend(missing.map(|(broker, listener)| EventKind::ListenerMissing { broker, listener }));
         out
     }
 }

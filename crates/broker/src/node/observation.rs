@@ -180,7 +180,7 @@ impl Node {
     /// Returns `None` until the other nodes have answered; the driver asks again after the next turn.
     pub fn can_stop(&mut self, now: Now) -> Option<Verdict> {
         self.schedule.require_full_turn();
-        match self.stop_check.poll(&self.replicas, &world!(self, now)) {
+        match self.stop_check.poll(&self.replicas, &self.gateway, &world!(self, now)) {
             Progress::Done(verdict) => return Some(verdict),
             Progress::Ask(request, brokers) => {
                 self.send_to_controller(ControllerRequest::DescribeQuorum, Outgoing::new(request), now);

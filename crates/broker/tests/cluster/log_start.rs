@@ -127,7 +127,7 @@ impl Cluster {
         self.restart_with_file(id, &format!("{RETENTION}log.retention.ms=1000\n"));
     }
 
-    fn restart_with_file(&mut self, id: i32, settings: &str) {
+    pub(super) fn restart_with_file(&mut self, id: i32, settings: &str) {
         self.kill(id);
         let text = properties(id, 3, &["/data"]) + settings;
         let (config, _) = NodeConfig::from_text(&text, "test.properties", &[]).expect("valid configuration");

@@ -223,6 +223,35 @@ fn a_node_may_not_stop_if_its_successor_has_a_stricter_file() {
 }
 
 #[test]
+fn a_node_may_not_stop_if_its_successor_compacts_a_topic_that_it_keeps() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    cluster.restart_with_file(2, "log.cleanup.policy=compact,delete\n");
+    cluster.create_topic_with(1, "own", 1, 3, &[("cleanup.policy", "delete")]);
+    cluster.run(2_000);
+    assert!(stop_verdict(&mut cluster).may_stop);
+    cluster.create_topic(1, "t", 1, 3);
+    cluster.run(2_000);
+    assert!(stop_verdict(&mut cluster).lines.concat().contains("log.cleanup.policy removes records of t"));
+    assert!(stop_verdict_of(&mut cluster, 2).may_stop);
+}
+
+#[test]
+fn a_node_may_not_stop_if_its_successor_lacks_a_listener_that_clients_use() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let file = "listeners=PLAINTEXT://host1:9092,CONTROLLER://host1:9093,EXT://host1:9094\n\
+                listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,EXT:PLAINTEXT\n";
+    cluster.restart_with_file(1, file);
+    cluster.create_topic(1, "t", 1, 3);
+    cluster.run(2_000);
+    assert!(stop_verdict(&mut cluster).may_stop, "a listener without clients can be rolled out");
+    let now = cluster.now;
+    cluster.node(1).expect("it runs").accepted(ConnId(1 << 40), 2, [10, 0, 0, 9].into(), now);
+    assert!(stop_verdict(&mut cluster).lines.concat().contains("broker 2 could take over, and lacks a listener"));
+}
+
+#[test]
 fn a_node_says_whether_it_may_stop() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();

@@ -49,7 +49,7 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     let running = action.session.client.reassignments()?;
     // The controller fences a broker only seconds after it has fallen silent.
     let survey = Survey::take(action.session)?;
-    let (short, Survey { silent, reports, .. }) = (survey.short_followers(), survey);
+    let (unfit, Survey { silent, reports, .. }) = (survey.unfit_brokers(), survey);
     let nodes = action.session.client.describe_cluster(true)?.nodes;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
@@ -86,7 +86,7 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 "The in-sync replicas that {topic}-{partition} keeps do not answer, so this may delete its only reachable copy."
             ));
         }
-        warn_of_short_followers(action, &short, new);
+        warn_of_unfit_leaders(action, &unfit, new);
         for id in new.iter().filter(|id| silent.contains(id)) {
             action.warn(format!("Broker {id} does not answer."));
         }
@@ -111,11 +111,9 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
 }
 
 /// `brokers` may lead the partition after the change.
-fn warn_of_short_followers(action: &mut Action<'_>, short: &BTreeMap<i32, String>, brokers: &[i32]) {
-    for (id, fault) in short.iter().filter(|(id, _)| brokers.contains(id)) {
-        action.warn(format!(
-            "{fault} Such records leave the log if it leads; zwirn why --broker {id} names the partitions."
-        ));
+fn warn_of_unfit_leaders(action: &mut Action<'_>, unfit: &BTreeMap<i32, String>, brokers: &[i32]) {
+    for (id, fault) in unfit.iter().filter(|(id, _)| brokers.contains(id)) {
+        action.warn(format!("{fault} Clients can miss records if it leads; run zwirn why --broker {id} first."));
     }
 }
 
@@ -140,7 +138,7 @@ pub fn elect(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<Strin
     }
     body.refuse_null("partitions")?;
     let partitions = action.partitions(topic, body.ids("partitions")?)?;
-    let short = Survey::take(action.session)?.short_followers();
+    let unfit = Survey::take(action.session)?.unfit_brokers();
     for number in &partitions {
         let Some(partition) = action.session.client.metadata.partition(topic, *number).cloned() else { continue };
         let (subject, leader) = (format!("leader of {topic}-{number}"), Some(partition.leader).filter(|id| *id >= 0));
@@ -148,7 +146,7 @@ pub fn elect(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<Strin
             _ if is_unclean && leader.is_none() => action.record_change(subject, leader, "any running replica"),
             preferred if is_unclean || preferred == leader => {}
             Some(preferred) if partition.isr.contains(&preferred) => {
-                warn_of_short_followers(action, &short, &[preferred]);
+                warn_of_unfit_leaders(action, &unfit, &[preferred]);
                 action.record_change(subject, leader, preferred);
             }
             _ => action.warn(format!("The preferred replica of {topic}-{number} is not in sync, so it cannot lead.")),

@@ -170,9 +170,7 @@ fn deletes_more(key: &str, old: &str, new: &str) -> bool {
         "retention.ms" | "retention.bytes" | "delete.retention.ms" | "min.compaction.lag.ms" => {
             limit(new).zip(limit(old)).is_none_or(|(new, old)| new < old)
         }
-        "cleanup.policy" => {
-            new == UNKNOWN || ["delete", "compact"].iter().any(|policy| new.contains(policy) && !old.contains(policy))
-        }
+        "cleanup.policy" => new == UNKNOWN || chronicle::stop::removes_more(new, old),
         "remote.storage.enable" => old.trim().eq_ignore_ascii_case("true") && !new.trim().eq_ignore_ascii_case("true"),
         _ => false,
     }

@@ -1,9 +1,10 @@
 //! Reads the cluster state that decides whether a node can be stopped, and notes what the user cannot see of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use chronicle::stop::{ClusterState, HostedPartition};
+use chronicle::stop::{ClusterState, HostedPartition, removes_more};
 use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use chronicle::{EventKind, Query, TAG};
 use protocol::wire::UnknownTags;
@@ -12,6 +13,7 @@ use super::recordings::{MIN_ISR, MissingRecording, PATIENCE};
 use super::visibility::Visibility;
 use super::{Client, ClientError, ClusterNode, Target};
 
+const POLICY: &str = "cleanup.policy";
 const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
 
 /// Each replica is a topic, a partition and a broker.
@@ -20,8 +22,23 @@ struct ReplicaFaults {
     damaged: BTreeSet<(String, i32, i32)>,
     /// See [`ClusterState::short_followers`].
     short: BTreeSet<(String, i32, i32)>,
+    lacking_listener: BTreeSet<i32>,
     /// The brokers that could report faults and do not answer.
     silent: Vec<i32>,
+}
+
+/// Returns a sentence for each other broker in an ISR whose state is unknown. The cluster lists only brokers with the tool's listener.
+fn unknown_successors(node: i32, partitions: &[HostedPartition], live: &[i32], silent: &[i32]) -> Vec<String> {
+    let sentence = |id: &i32| {
+        let why = match (live.contains(id), silent.contains(id)) {
+            (false, _) => "has no address on this tool's listener, or has just been fenced",
+            (true, true) => "does not say whether its replicas are intact",
+            (true, false) => return None,
+        };
+        Some(format!("broker {id} would have to take over, and {why}; run `zwirn why --broker {id}`"))
+    };
+    let successors = BTreeSet::from_iter(partitions.iter().flat_map(|hosted| &hosted.isr).filter(|id| **id != node));
+    successors.into_iter().filter_map(sentence).collect()
 }
 
 impl Client {
@@ -67,13 +84,16 @@ impl Client {
                 self.metadata.partition(topic, *partition).into_iter().flat_map(|state| &state.offline_replicas);
             offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
         }
-        let ReplicaFaults { damaged, short, silent } = self.replica_faults(node, &brokers);
+        let ReplicaFaults { damaged, short, lacking_listener, silent } = self.replica_faults(node, &brokers);
         let others = live_brokers.iter().filter(|id| **id != node && !silent.contains(id));
-        gaps.extend(others.filter_map(|id| self.raise_min_isr(*id, &mut partitions).err()));
-        for id in silent.into_iter().filter(|id| *id != node && partitions.iter().any(|hosted| hosted.isr.contains(id)))
-        {
-            gaps.push(format!("broker {id} would have to take over, and does not say whether its replicas are intact; run `zwirn why --broker {id}`"));
-        }
+        gaps.extend(others.clone().filter_map(|id| self.raise_min_isr(*id, &mut partitions).err()));
+        let policies_of = |id: &i32| self.settings_on::<String>(*id, &partitions, POLICY).unwrap_or_default();
+        let own =
+            live_brokers.iter().find(|id| **id == node && !silent.contains(id)).map(policies_of).unwrap_or_default();
+        let differs = |(topic, other): &(String, String)| own.get(topic).is_some_and(|own| removes_more(other, own));
+        let other_policies =
+            others.filter_map(|id| Some((*id, policies_of(id).into_iter().find(differs)?.0))).collect();
+        gaps.extend(unknown_successors(node, &partitions, &live_brokers, &silent));
         let is_known = is_broker || voters.contains(&node);
         Ok(ClusterState {
             node,
@@ -85,24 +105,36 @@ impl Client {
             offline_replicas,
             damaged_replicas: damaged,
             short_followers: short,
+            lacking_listener,
+            other_policies,
             gaps,
         })
     }
 
     /// Any broker in an ISR may become the leader, and then its own default for `min.insync.replicas` applies.
     fn raise_min_isr(&self, broker: i32, partitions: &mut [HostedPartition]) -> Result<(), String> {
-        let mut shared: Vec<_> = partitions.iter_mut().filter(|hosted| hosted.isr.contains(&broker)).collect();
-        let mut topics: Vec<String> = shared.iter().map(|hosted| hosted.topic.clone()).collect();
-        topics.dedup();
-        let mut client = self.with_short_timeouts();
-        client.settings.api_timeout = PATIENCE;
-        let min_isr = client.topic_setting(Target::Broker(broker), &topics, MIN_ISR).map_err(|error| {
+        let min_isr = self.settings_on(broker, partitions, MIN_ISR).map_err(|error| {
             format!("broker {broker} would have to take over, and does not report its min.insync.replicas: {error}")
         })?;
-        for hosted in &mut shared {
+        for hosted in partitions.iter_mut().filter(|hosted| hosted.isr.contains(&broker)) {
             hosted.min_isr = hosted.min_isr.max(min_isr.get(&hosted.topic).copied().unwrap_or(0));
         }
         Ok(())
+    }
+
+    /// Returns a broker's values of `key` for the topics in which it has an in-sync replica.
+    fn settings_on<T: FromStr>(
+        &self,
+        broker: i32,
+        partitions: &[HostedPartition],
+        key: &str,
+    ) -> Result<BTreeMap<String, T>, ClientError> {
+        let shared = partitions.iter().filter(|hosted| hosted.isr.contains(&broker));
+        let mut topics: Vec<String> = shared.map(|hosted| hosted.topic.clone()).collect();
+        topics.dedup();
+        let mut client = self.with_short_timeouts();
+        client.settings.api_timeout = PATIENCE;
+        client.topic_setting(Target::Broker(broker), &topics, key)
     }
 
     /// Returns the quorum's voters, and those of them that have caught up.
@@ -164,6 +196,9 @@ impl Client {
                     }
                     EventKind::ShortFollower { topic, partition, broker } if recording.node == node => {
                         faults.short.insert((topic, partition, broker));
+                    }
+                    EventKind::ListenerMissing { broker, .. } if recording.node == node => {
+                        faults.lacking_listener.insert(broker);
                     }
                     _ => {}
                 }

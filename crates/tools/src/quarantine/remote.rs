@@ -1,6 +1,6 @@
 //! The tool's requests: the brokers' ledgers, the bytes of an entry, and what a partition holds today.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -94,6 +94,13 @@ impl Brokers {
             return Err(format!("the cluster has no broker {id}"));
         }
         let mut listing = Listing::default();
+        if only.is_none() {
+            let unlisted = unlisted_brokers(&mut client, &ids);
+            listing.is_incomplete = !unlisted.is_empty();
+            listing.warnings.extend(unlisted.iter().map(|id| {
+                format!("Broker {id} has replicas and no address on this tool's listener, so its entries are missing.")
+            }));
+        }
         for ids in ids.chunks(PARALLEL_BROKERS) {
             let ledgers: Vec<_> = std::thread::scope(|scope| {
                 let clients = ids.iter().map(|id| (*id, client.with_short_timeouts()));
@@ -137,6 +144,13 @@ impl Brokers {
     pub fn open(&self, entry: &EntryInfo) -> FileRef {
         Arc::new(RemoteFile { brokers: self.clone(), entry: entry.clone() })
     }
+}
+
+/// Returns the brokers that the cluster does not list although they are in an ISR. They lack the client's listener.
+fn unlisted_brokers(client: &mut Client, listed: &[i32]) -> BTreeSet<i32> {
+    let _ = client.topic_names();
+    let partitions = client.metadata.topics.values().flat_map(|topic| topic.partitions.values());
+    partitions.flat_map(|partition| &partition.isr).copied().filter(|id| !listed.contains(id)).collect()
 }
 
 /// A read-only view of an entry on its broker.
