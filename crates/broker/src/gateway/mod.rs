@@ -109,6 +109,7 @@ impl Gateway {
     pub fn accepted(&mut self, conn: ConnId, (listener, kind): (&str, ListenerKind), peer: IpAddr, world: &World<'_>) {
         let session = world.config.sasl.listeners.contains_key(listener).then(Box::default);
         self.connections.opened(conn, listener, kind, peer, session);
+        self.note_accept(listener, world.now);
         self.throttle_connection(conn, peer, world.now);
     }
 

@@ -39,6 +39,8 @@ const LOOKUPS_DECODED_MAX: u8 = 8;
 /// A client that cannot connect asks again at once. One that merely refreshes its metadata does so every few minutes.
 const RETRY_MS: i64 = 5_000;
 const RETRIES_MIN: u32 = 2;
+/// A listener counts as used for this long after a connection, because clients may be short-lived.
+const LISTENER_USE_MS: i64 = 10 * 60_000;
 /// A client is forgotten this long after its last lookup.
 const FORGET_MS: i64 = 10 * 60_000;
 
@@ -65,6 +67,8 @@ pub(super) struct Observations {
     lookups: BTreeMap<(IpAddr, String), Lookup>,
     /// Hashes of the address and id of the clients that have sent more than lookups.
     arrivals: BTreeSet<u64>,
+    /// When each listener last accepted a connection.
+    accepted_ms: BTreeMap<String, i64>,
 }
 
 pub(super) fn cut(name: &str) -> String {
@@ -195,6 +199,19 @@ impl Gateway {
         }
     }
 
+    pub(super) fn note_accept(&mut self, listener: &str, now: Now) {
+        match self.observations.accepted_ms.get_mut(listener) {
+            Some(ms) => *ms = now.mono_ms,
+            None => drop(self.observations.accepted_ms.insert(listener.to_owned(), now.mono_ms)),
+        }
+    }
+
+    fn is_in_use(&self, listener: &str, now: Now) -> bool {
+        let is_on = |index| self.connections.listener(Some(index)) == Some(listener);
+        self.observations.accepted_ms.get(listener).is_some_and(|ms| now.mono_ms - ms < LISTENER_USE_MS)
+            || !self.connections.select(|conn| conn.is_client() && is_on(conn.listener)).is_empty()
+    }
+
     /// Returns each unfenced broker that lacks a listener on which this one has clients, with the listener's name.
     pub fn missing_listeners(&self, world: &World<'_>) -> Vec<(i32, String)> {
         let own = world.image.brokers.get(&world.config.node_id).into_iter().flat_map(|broker| &broker.endpoints);
@@ -202,9 +219,7 @@ impl Gateway {
         for name in own.map(|endpoint| &endpoint.name) {
             let lacking =
                 world.image.brokers.values().filter(|broker| !broker.fenced && broker.endpoint(name).is_none());
-            let is_on = |index| self.connections.listener(Some(index)).is_some_and(|it| it.eq_ignore_ascii_case(name));
-            let has_clients = || !self.connections.select(|conn| conn.is_client() && is_on(conn.listener)).is_empty();
-            if lacking.clone().next().is_some() && has_clients() {
+            if lacking.clone().next().is_some() && self.is_in_use(name, world.now) {
                 missing.extend(lacking.map(|broker| (broker.id.0, name.clone())));
             }
         }
