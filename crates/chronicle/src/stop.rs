@@ -56,6 +56,8 @@ pub struct Verdict {
     pub under_min_isr: Vec<(String, i32)>,
     /// These partitions reject such writes now, and wait for the node to catch up.
     pub awaiting: Vec<(String, i32)>,
+    /// These partitions reject such writes now, and the node's replica is offline. Its repair may need the stop.
+    pub failed: Vec<(String, i32)>,
     /// These partitions would have only damaged in-sync replicas.
     pub only_damaged: Vec<(String, i32)>,
     /// The number of remaining voters and the majority, if the quorum would lose its majority.
@@ -103,9 +105,10 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
         if left > 0 && is_in_isr && hosted.isr.iter().all(|id| is_damaged(id) != (*id == node)) {
             verdict.only_damaged.push(name.clone());
         }
-        let can_catch_up = !cluster.offline_replicas.contains(&(hosted.topic.clone(), hosted.partition, node));
-        if left < needed && !is_in_isr && can_catch_up {
-            verdict.awaiting.push(name);
+        if left < needed && !is_in_isr {
+            // A Metadata response lists all replicas of a fenced broker as offline.
+            let has_failed = cluster.absence(hosted, node) == Absence::ReplicaOffline;
+            if has_failed { &mut verdict.failed } else { &mut verdict.awaiting }.push(name);
             continue;
         }
         if left == 0 && is_in_isr {
@@ -167,11 +170,7 @@ fn lines(
         return [format!("unknown: node {node} may be needed now")].into_iter().chain(cluster.gaps.clone()).collect();
     }
     if verdict.may_stop {
-        let mut out = vec![format!("yes: node {node} can be stopped now; no partition depends on it")];
-        if cluster.voters == [node] {
-            out.push(format!("node {node} is the only controller, so cluster metadata cannot change until it is back"));
-        }
-        return out;
+        return approval(verdict, cluster);
     }
     let mut out = vec![format!("no: node {node} is needed now")];
     if !verdict.offline.is_empty() {
@@ -187,6 +186,11 @@ fn lines(
         out.push(format!(
             "{count} with too few in-sync replicas for acks=all would wait longer for this node to catch up: {names}"
         ));
+        if !cluster.live_brokers.contains(&node) {
+            out.push(format!(
+                "to proceed: broker {node} is fenced, so start it, or restart it if it hangs; keep its disks"
+            ));
+        }
     }
     if !verdict.only_damaged.is_empty() {
         let (count, names) = named(&verdict.only_damaged);
@@ -219,6 +223,21 @@ fn lines(
     out
 }
 
+fn approval(verdict: &Verdict, cluster: &ClusterState) -> Vec<String> {
+    let node = verdict.node;
+    let state = match named(&verdict.failed) {
+        _ if verdict.failed.is_empty() => "no partition depends on it".to_owned(),
+        (count, names) => {
+            format!("keep its disks, because it has offline replicas of {count} with too few in-sync ones: {names}")
+        }
+    };
+    let mut out = vec![format!("yes: node {node} can be stopped now; {state}")];
+    if cluster.voters == [node] {
+        out.push(format!("node {node} is the only controller, so cluster metadata cannot change until it is back"));
+    }
+    out
+}
+
 /// Returns the count with its noun, and the first names.
 fn named(partitions: &[(String, i32)]) -> (String, String) {
     let names: Vec<String> = partitions.iter().map(|(topic, number)| format!("{}-{number}", sanitize(topic))).collect();
@@ -244,7 +263,10 @@ fn successor_faults(cluster: &ClusterState) -> Vec<String> {
         out.push(format!(
             "broker {id} could take over, and its log.cleanup.policy removes records of {topic} that this node keeps"
         ));
-        out.push("to proceed: give all brokers the same log.cleanup.policy; what that broker has removed stays missing there".to_owned());
+        out.push(format!(
+            "to proceed: set one log.cleanup.policy for all brokers with zwirn configs, and then have broker {id} rebuild those \
+             replicas as docs/repair.md describes; no check finds the records that it has already removed"
+        ));
     }
     out
 }
@@ -331,7 +353,12 @@ mod tests {
         let mut state = with(vec![hosted(&[1], &three, 2)], &three);
         assert_eq!((judge(&state).may_stop, judge(&state).awaiting.len()), (false, 1));
         state.offline_replicas.insert(("t".to_owned(), 0, 2));
-        assert!(judge(&state).may_stop);
+        assert!(
+            judge(&state).lines.concat().contains("broker 2 is fenced"),
+            "a fenced broker's replicas are offline too"
+        );
+        state.live_brokers.push(2);
+        assert!(judge(&state).may_stop && judge(&state).lines[0].contains("keep its disks"));
         state.gaps.push("a topic is hidden".to_owned());
         assert_eq!((judge(&state).may_stop, judge(&state).is_unknown), (false, true));
         assert_eq!(judge(&with(Vec::new(), &[1, 2])).quorum, Some((1, 2)));

@@ -129,7 +129,7 @@ pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<S
             warn_of_few_replicas(action, topic, &new);
         }
         if *key == "unclean.leader.election.enable" && !new.trim().eq_ignore_ascii_case("false") {
-            action.warn("A replica that lacks acknowledged records may become the leader, at once if there is none.");
+            action.warn("A replica that lacks acknowledged records may become the leader, also of a partition that has none now.");
         }
     }
     Ok(format!("This changes {} of {topic}.", counted(wanted.len(), "setting")))
