@@ -123,10 +123,7 @@ impl ClusterState {
                 "Start the stopped controllers, or restore the network between them. The quorum needs a majority.";
             ("No controller answers.".to_owned(), step.to_owned())
         } else if let Some(first) = self.failed_disks.first() {
-            let step = format!(
-                "Recreate its replicas elsewhere with zwirn rebalance, or replace the disk and restart the broker: zwirn why --broker {first}"
-            );
-            (format!("A log directory of broker {first} has failed."), step)
+            (format!("A log directory of broker {first} has failed."), failed_disk_step(*first, counts.now))
         } else if let Some(first) = self.full.first() {
             let step = format!("Free some space, lower a retention or move replicas away: zwirn why --broker {first}");
             (format!("A disk of broker {first} is full."), step)
@@ -265,6 +262,14 @@ impl ClusterState {
         }
         Some(sentences.join(" ")).filter(|text| !text.is_empty())
     }
+}
+
+fn failed_disk_step(broker: i32, impact: Impact) -> String {
+    let caution = "Try to restore the disk first, because it may have the only copy of the offline partitions. ";
+    format!(
+        "{}Recreate its replicas elsewhere with zwirn rebalance, or replace the disk and restart the broker: zwirn why --broker {broker}",
+        if impact.offline > 0 { caution } else { "" }
+    )
 }
 
 pub fn remote_headline(cause: Cause, broker: i32) -> String {

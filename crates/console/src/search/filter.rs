@@ -186,9 +186,15 @@ fn is_json_object(bytes: &[u8]) -> bool {
     matches!(bytes.trim_ascii(), [b'{', .., b'}']) && !is_binary(bytes)
 }
 
+/// The lower case of a sigma depends on its place in the word, which differs between a substring and the text.
+fn fold_case(text: &str) -> String {
+    let lowered = text.to_lowercase();
+    if lowered.contains('ς') { lowered.replace('ς', "σ") } else { lowered }
+}
+
 impl TextCondition {
     fn new(text: &str) -> TextCondition {
-        let needle = Finder::new(&text.to_lowercase()).into_owned();
+        let needle = Finder::new(&fold_case(text)).into_owned();
         TextCondition {
             source: text.to_owned(),
             needle,
@@ -214,7 +220,7 @@ impl TextCondition {
             bytes.clone_into(&mut self.lowered);
             self.lowered.make_ascii_lowercase();
         } else {
-            self.lowered = lenient_text(bytes).to_lowercase().into_bytes();
+            self.lowered = fold_case(&lenient_text(bytes)).into_bytes();
         }
         let is_in = self.needle.find(&self.lowered).is_some();
         if self.lowered.capacity() > LOWERED_BYTES_KEPT {
@@ -274,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_text_matches_in_any_case_and_through_json_escapes() {
-        let found: [(&str, &[u8]); 8] = [
+        let found: [(&str, &[u8]); 9] = [
+            ("ΠΡΟΣ", "ΠΡΟΣΦΟΡΑ".as_bytes()),
             ("Müller", "Herr MÜLLER".as_bytes()),
             ("Müller", br#"{"name":"M\u00DCller"}"#),
             ("Müller", b"Herr M\xfcller"),

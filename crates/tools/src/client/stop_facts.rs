@@ -175,7 +175,14 @@ impl Client {
                 let why = format!(
                     "broker {broker} has a topic that this user cannot see; the user needs Describe on all topics"
                 );
-                topics.any(|topic| visible.binary_search(topic).is_err()).then_some(why)
+                if topics.any(|topic| visible.binary_search(topic).is_err()) {
+                    return Some(why);
+                }
+                let may_hide = dirs.iter().any(|dir| dir.error.is_some())
+                    && !Visibility::ask(&mut client).is_ok_and(|visibility| visibility.has_all_topics);
+                may_hide.then(|| format!(
+                    "a failed directory of broker {broker} may have a topic that this user cannot see; the user needs Describe on all topics"
+                ))
             }
         }
     }

@@ -11,7 +11,6 @@ use super::survey::{Survey, explain};
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
 use crate::bootstrap;
-use crate::client::visibility::Visibility;
 use crate::quarantine::retirement_warning;
 use crate::terminal::Terminal;
 use crate::why::named;
@@ -125,14 +124,7 @@ impl Drain {
     /// Says that the brokers have no replicas, and which records may still be on their disks.
     fn conclude(&self, mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
         let layout = &survey.layout;
-        if let Some(id) = self.leaving.difference(&survey.fully_listed).next()
-            && !Visibility::ask(&mut mover.client).map_err(explain)?.has_all_topics
-        {
-            return Err(format!(
-                "Broker {id} cannot list all its replicas, and may have some of topics that this user cannot see. The tool needs \
-                 DESCRIBE on all topics."
-            ));
-        }
+        survey.refuse_unlisted(self.leaving.iter(), &mut mover.client)?;
         let voters =
             mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| NodeId(voter.id)).collect());
         let voters: Option<Vec<NodeId>> = voters.ok();

@@ -94,6 +94,7 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
 
 fn refuse_conflict(mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
     refuse_outage(&survey.layout)?;
+    survey.refuse_unlisted(survey.layout.brokers.keys(), &mut mover.client)?;
     for job in unfinished_jobs(&mut mover.client) {
         if let Job::Drain(id) = job
             && survey.layout.partitions.iter().any(|p| p.replicas.contains(&id) || p.removing.contains(&id))

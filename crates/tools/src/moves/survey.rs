@@ -12,6 +12,7 @@ use protocol::messages::DescribeLogDirsRequest;
 use protocol::wire::UnknownTags;
 
 use crate::client::consumer::TopicPartition;
+use crate::client::visibility::Visibility;
 use crate::client::{Client, ClientError, Target, Topics};
 
 /// A broker that has just died is fenced within this time, with the default session timeout.
@@ -67,6 +68,21 @@ impl Survey {
                 let room = self.layout.brokers.get_mut(id).and_then(|broker| broker.room.as_mut());
                 room.into_iter().for_each(|room| room.take_from(disk, rest));
             }
+        }
+    }
+
+    /// A broker that is down, or has a failed directory, does not list the replicas of hidden topics.
+    pub fn refuse_unlisted<'a>(
+        &self,
+        mut brokers: impl Iterator<Item = &'a NodeId>,
+        client: &mut Client,
+    ) -> Result<(), String> {
+        match brokers.find(|id| !self.fully_listed.contains(id)) {
+            Some(id) if !Visibility::ask(client).map_err(explain)?.has_all_topics => Err(format!(
+                "Broker {id} cannot list all its replicas, and may have some of topics that this user cannot see. The tool needs \
+                 DESCRIBE on all topics."
+            )),
+            _ => Ok(()),
         }
     }
 
