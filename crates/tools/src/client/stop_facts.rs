@@ -42,7 +42,7 @@ fn unknown_successors(node: i32, partitions: &[HostedPartition], live: &[i32], s
 }
 
 impl Client {
-    /// Collects the state that decides whether `node` can be stopped. Only damaged and short replicas need more than Kafka's APIs.
+    /// Collects the state that decides whether `node` can be stopped. Only `ReplicaFaults` needs more than Kafka's APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
         let brokers = self.describe_cluster(true)?.nodes;
         let is_broker = brokers.iter().any(|other| other.id == node);
