@@ -40,6 +40,17 @@ fn places(cluster: &Cluster, brokers: &[i32]) -> Result<Places, String> {
     Ok(found)
 }
 
+/// Waits until the disks show the replicas in these places. A broker renames the directories in the background, after it
+/// has reported the move.
+fn await_places(cluster: &Cluster, wanted: &Places) -> Result<(), String> {
+    let brokers: Vec<i32> = wanted.keys().map(|(_, id)| *id).collect();
+    wait_until(ARRIVED_MAX, "the disks to show the move", || {
+        let found = look(cluster, &brokers)?;
+        expect(found == *wanted, || format!("the replicas are in {found:?}, not {wanted:?}"))
+    })
+    .map(drop)
+}
+
 /// Reads the replicas' places from the disks.
 fn look(cluster: &Cluster, brokers: &[i32]) -> Result<Places, String> {
     let mut found = Places::new();
@@ -103,16 +114,14 @@ impl Mover<'_> {
         let servers = cluster.bootstrap();
         self.begin(&servers, plan, more)?;
         let took = self.arrived(&servers, plan, wanted.len())?;
-        let brokers: Vec<i32> = wanted.keys().map(|(_, id)| *id).collect();
-        let found = places(cluster, &brokers)?;
-        expect(found == *wanted, || format!("the replicas are in {found:?}, not {wanted:?}"))?;
+        await_places(cluster, wanted)?;
         Ok(took)
     }
 }
 
 /// Checks that no move is in progress and no old copy remains.
 fn is_tidy(cluster: &Cluster, brokers: &[i32]) -> Result<(), String> {
-    wait_until(Duration::from_secs(20), "old directories to go", || {
+    wait_until(ARRIVED_MAX, "old directories to go", || {
         for dir in brokers.iter().flat_map(|id| dirs_of(cluster, *id)) {
             for entry in fs::read_dir(&dir).map_err(|e| e.to_string())?.flatten() {
                 let name = entry.file_name().to_string_lossy().into_owned();
@@ -152,6 +161,11 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
             std::process::Command::new(zwirn).args(args.split_whitespace()).output()
         })
     };
+    // A throttle lets the first megabytes pass, so each partition needs more.
+    wait_until(ARRIVED_MAX, "5 MB in each partition", || {
+        let ends = end_offsets(env, &cluster)?;
+        expect(ends.iter().all(|end| *end >= 10_000), || format!("the partitions end at {ends:?}"))
+    })?;
     let home = places(&cluster, &swap::NODES)?;
     let away = turned(&cluster, &home);
     let ms = ours.carry_out(&cluster, &plan(&cluster, &path, &away)?, &away, &[])?.as_millis();
@@ -160,7 +174,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     notes.push(format!("and back by Kafka's: {ms} ms"));
     // The throttle leaves time to inspect and cancel the move.
     let wanted = plan(&cluster, &path, &away)?;
-    ours.begin(&servers, &wanted, &["--replica-alter-log-dirs-throttle", "1000000"])?;
+    ours.begin(&servers, &wanted, &["--replica-alter-log-dirs-throttle", "1000"])?;
     let listed = kafkas.0.run(&servers, &["--verify", "--reassignment-json-file", &wanted])?.good()?;
     listed.has("is still in progress.")?;
     let described = env.kafka_line("LogDirsCommand", &format!("--bootstrap-server {servers} --describe"))?.good()?;
@@ -176,7 +190,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     cluster.wait_for_brokers(3)?;
     ours.begin(&servers, &wanted, &["--replica-alter-log-dirs-throttle", "200000000", "--additional"])?;
     let ms = ours.arrived(&servers, &wanted, away.len())?.as_millis();
-    expect(places(&cluster, &swap::NODES)? == away, || "not all replicas are where they belong".to_owned())?;
+    await_places(&cluster, &away)?;
     notes.push(format!("once more, a broker killed in the middle: {ms} ms after the throttle was lifted"));
     let sent = producer.join().map_err(|_| "the producer's thread panicked")?.map_err(|e| e.to_string())?;
     let said = String::from_utf8_lossy(&sent.stdout).into_owned();
@@ -192,9 +206,13 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
 }
 
 fn count(env: &Env, cluster: &Cluster) -> Result<u64, String> {
+    Ok(end_offsets(env, cluster)?.iter().sum())
+}
+
+fn end_offsets(env: &Env, cluster: &Cluster) -> Result<Vec<u64>, String> {
     let servers = cluster.bootstrap();
     let offsets = env.zwirn(&["get-offsets", "--bootstrap-server", &servers, "--topic", TOPIC])?.good()?;
-    Ok(offsets.stdout.lines().filter_map(|line| line.rsplit(':').next()?.parse::<u64>().ok()).sum())
+    Ok(offsets.stdout.lines().filter_map(|line| line.rsplit(':').next()?.parse().ok()).collect())
 }
 
 /// Kills a node while its replicas move, and has the other implementation finish the move.
@@ -233,8 +251,7 @@ pub fn swapped(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
         let lift = ["--execute", "--additional", "--reassignment-json-file", &wanted];
         ours.0.run(&servers, &[&lift[..], &["--replica-alter-log-dirs-throttle", "200000000"]].concat())?.good()?;
         let ms = ours.arrived(&servers, &wanted, expected.len())?.as_millis();
-        let found = places(&cluster, &[1])?;
-        expect(found == expected, || format!("the replicas are in {found:?}, not {expected:?}"))?;
+        await_places(&cluster, &expected)?;
         let total = count(env, &cluster)?;
         expect(total == records, || format!("{total} records are there, {records} were sent"))?;
         let (from, to) = if by_kafka { ("Zwirn", "Kafka") } else { ("Kafka", "Zwirn") };
