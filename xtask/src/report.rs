@@ -4,7 +4,7 @@ use acceptance::missing::{Missing, merge_commands};
 use acceptance::stages::Outcome;
 use serde_json::{Value, json};
 
-/// A forge may show only the end of a run's output, so the summary repeats this many lines of each failure.
+/// A forge may show only the end of a run's output, so the summary repeats this many lines of each failure: the first and the last ones.
 const FAILURE_LINES: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ fn names(reports: &[Report], is_wanted: impl Fn(&Report) -> bool) -> String {
     wanted.map(|report| report.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// The last lines of a run: the ends of the failures' messages, the counts, the skipped stages, and the commands that install their prerequisites.
+/// The last lines of a run: the failures' messages, the counts, the skipped stages, and the commands that install their prerequisites.
 pub fn summary(reports: &[Report]) -> String {
     let count = |status: Status| {
         let count = reports.iter().filter(|report| report.status == status).count();
@@ -114,9 +114,11 @@ pub fn summary(reports: &[Report]) -> String {
     };
     let mut lines = Vec::new();
     for report in reports.iter().filter(|report| report.status == Status::Failed) {
-        let further = Vec::from_iter(report.detail.lines().skip(1));
-        let last = &further[further.len().saturating_sub(FAILURE_LINES)..];
-        lines.extend(last.iter().map(|line| format!("{}: {line}", report.name)));
+        let mut message = Vec::from_iter(report.detail.lines());
+        if message.len() > FAILURE_LINES {
+            message.drain(1..=message.len() - FAILURE_LINES);
+        }
+        lines.extend(message.iter().map(|line| format!("{}: {line}", report.name)));
     }
     lines.push(Status::ALL.map(count).join(", "));
     for status in [Status::PartlySkipped, Status::Skipped] {
@@ -184,10 +186,13 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_repeats_what_the_table_omits_of_a_failure() {
+    fn the_summary_repeats_a_failure() {
         let failed = [Report::new("page", String::new(), Err("exit status: 1\nno rows".to_owned()))];
         assert!(failed[0].line().ends_with("FAILED: exit status: 1"));
-        assert_eq!(summary(&failed), "page: no rows\n0 passed, 0 partly skipped, 0 skipped, 1 failed");
+        assert_eq!(
+            summary(&failed),
+            "page: exit status: 1\npage: no rows\n0 passed, 0 partly skipped, 0 skipped, 1 failed"
+        );
     }
 
     #[test]
