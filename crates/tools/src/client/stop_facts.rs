@@ -1,19 +1,18 @@
 //! Reads the cluster state that decides whether a node can be stopped, and notes what the user cannot see of it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::str::FromStr;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use chronicle::stop::{ClusterState, HostedPartition, removes_more};
+use chronicle::stop::{ClusterState, HostedPartition};
 use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use chronicle::{EventKind, Query, TAG};
 use protocol::wire::UnknownTags;
 
+use super::broker_defaults::{Handover, compare_policies, setting_on};
 use super::recordings::{MIN_ISR, MissingRecording, PATIENCE};
 use super::visibility::Visibility;
-use super::{Client, ClientError, ClusterNode, Target};
+use super::{Client, ClientError, ClusterNode};
 
-const POLICY: &str = "cleanup.policy";
 const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
 
 /// Each replica is a topic, a partition and a broker.
@@ -85,14 +84,16 @@ impl Client {
             offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
         }
         let ReplicaFaults { damaged, short, lacking_listener, silent } = self.replica_faults(node, &brokers);
-        let others = live_brokers.iter().filter(|id| **id != node && !silent.contains(id));
-        gaps.extend(others.clone().filter_map(|id| self.raise_min_isr(*id, &mut partitions).err()));
-        let policies_of = |id: &i32| self.settings_on::<String>(*id, &partitions, POLICY).unwrap_or_default();
-        let own =
-            live_brokers.iter().find(|id| **id == node && !silent.contains(id)).map(policies_of).unwrap_or_default();
-        let differs = |(topic, other): &(String, String)| own.get(topic).is_some_and(|own| removes_more(other, own));
-        let other_policies =
-            others.filter_map(|id| Some((*id, policies_of(id).into_iter().find(differs)?.0))).collect();
+        // A user who cannot read the settings has its sentence already.
+        let is_asked = |id: &i32| live_brokers.contains(id) && !silent.contains(id) && min_isr.len() == topics.len();
+        let others = live_brokers.iter().filter(|id| **id != node && is_asked(id));
+        gaps.extend(others.filter_map(|id| self.raise_min_isr(*id, &mut partitions).err()));
+        let in_sync = partitions.iter().filter(|hosted| hosted.isr.contains(&node));
+        let handovers = in_sync.flat_map(|hosted| Handover::between(&hosted.topic, &[node], &hosted.isr));
+        let policies =
+            compare_policies(self, handovers.filter(|one| is_asked(&one.from) && is_asked(&one.to)).collect());
+        let other_policies = policies.conflicts.into_iter().map(|conflict| (conflict.to, conflict.topic)).collect();
+        gaps.extend(policies.gaps);
         gaps.extend(unknown_successors(node, &partitions, &live_brokers, &silent));
         let is_known = is_broker || voters.contains(&node);
         Ok(ClusterState {
@@ -113,28 +114,14 @@ impl Client {
 
     /// Any broker in an ISR may become the leader, and then its own default for `min.insync.replicas` applies.
     fn raise_min_isr(&self, broker: i32, partitions: &mut [HostedPartition]) -> Result<(), String> {
-        let min_isr = self.settings_on(broker, partitions, MIN_ISR).map_err(|error| {
-            format!("broker {broker} would have to take over, and does not report its min.insync.replicas: {error}")
-        })?;
-        for hosted in partitions.iter_mut().filter(|hosted| hosted.isr.contains(&broker)) {
-            hosted.min_isr = hosted.min_isr.max(min_isr.get(&hosted.topic).copied().unwrap_or(0));
+        let shared = Vec::from_iter(partitions.iter_mut().filter(|hosted| hosted.isr.contains(&broker)));
+        let mut topics: Vec<String> = shared.iter().map(|hosted| hosted.topic.clone()).collect();
+        topics.dedup();
+        let min_isr = setting_on(self, broker, &topics, MIN_ISR)?;
+        for hosted in shared {
+            hosted.min_isr = hosted.min_isr.max(min_isr[&hosted.topic]);
         }
         Ok(())
-    }
-
-    /// Returns a broker's values of `key` for the topics in which it has an in-sync replica.
-    fn settings_on<T: FromStr>(
-        &self,
-        broker: i32,
-        partitions: &[HostedPartition],
-        key: &str,
-    ) -> Result<BTreeMap<String, T>, ClientError> {
-        let shared = partitions.iter().filter(|hosted| hosted.isr.contains(&broker));
-        let mut topics: Vec<String> = shared.map(|hosted| hosted.topic.clone()).collect();
-        topics.dedup();
-        let mut client = self.with_short_timeouts();
-        client.settings.api_timeout = PATIENCE;
-        client.topic_setting(Target::Broker(broker), &topics, key)
     }
 
     /// Returns the quorum's voters, and those of them that have caught up.

@@ -15,11 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, stdin};
 use std::time::{Duration, Instant};
 
-use metadata::planner::{FREE_PERCENT_MIN, PartitionState, Plan};
+use metadata::planner::{FREE_PERCENT_MIN, Layout, PartitionState, Plan};
 use protocol::NodeId;
 
 use crate::argparse::{Option_, Parsed, flag, value};
 use crate::bootstrap;
+use crate::client::broker_defaults::{Handover, compare_policies};
 use crate::client::{Cancellation, Client, Election};
 use crate::progress::{Speed, is_watched, size};
 use crate::terminal::Terminal;
@@ -101,6 +102,23 @@ impl<'a, 't> Mover<'a, 't> {
                 "Warning: writes with acks=all to {blocked} fail during the copy, because min.insync.replicas exceeds the replication \
                  factor. Lower that setting for the topic first."
             ));
+        }
+    }
+
+    /// Refuses a plan that hands records to a broker whose cleanup policy would remove them.
+    fn check_policies(&mut self, layout: &Layout, plan: &Plan) -> Result<(), String> {
+        let handovers = plan.moves.iter().flat_map(|(index, to)| {
+            let partition = &layout.partitions[*index];
+            Handover::between(&partition.topic, &NodeId::to_wire(&partition.isr), &NodeId::to_wire(to))
+        });
+        let is_between_live = |one: &Handover| layout.is_alive(NodeId(one.from)) && layout.is_alive(NodeId(one.to));
+        let check = compare_policies(&self.client, handovers.filter(is_between_live).collect());
+        if let Some(gap) = check.gaps.first() {
+            self.terminal.error(format_args!("Warning: the brokers' cleanup policies may differ, because {gap}."));
+        }
+        match check.conflicts.first() {
+            Some(conflict) => Err(format!("{}\nThe plan was not started.", conflict.describe_conflict())),
+            None => Ok(()),
         }
     }
 

@@ -95,7 +95,7 @@ impl Brokers {
         }
         let mut listing = Listing::default();
         if only.is_none() {
-            let unlisted = unlisted_brokers(&mut client, &ids);
+            let unlisted = unlisted_brokers(&mut client, &ids).map_err(|error| error.to_string())?;
             listing.is_incomplete = !unlisted.is_empty();
             listing.warnings.extend(unlisted.iter().map(|id| {
                 format!("Broker {id} has replicas and no address on this tool's listener, so its entries are missing.")
@@ -147,10 +147,10 @@ impl Brokers {
 }
 
 /// Returns the brokers that the cluster does not list although they are in an ISR. They lack the client's listener.
-fn unlisted_brokers(client: &mut Client, listed: &[i32]) -> BTreeSet<i32> {
-    let _ = client.topic_names();
+fn unlisted_brokers(client: &mut Client, listed: &[i32]) -> Result<BTreeSet<i32>, ClientError> {
+    client.topic_names()?;
     let partitions = client.metadata.topics.values().flat_map(|topic| topic.partitions.values());
-    partitions.flat_map(|partition| &partition.isr).copied().filter(|id| !listed.contains(id)).collect()
+    Ok(partitions.flat_map(|partition| &partition.isr).copied().filter(|id| !listed.contains(id)).collect())
 }
 
 /// A read-only view of an entry on its broker.
