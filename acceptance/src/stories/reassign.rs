@@ -71,11 +71,14 @@ fn replicas_are(cluster: &Cluster, brokers: &[i32]) -> Result<(), String> {
     Ok(())
 }
 
-/// A removed replica's directory is renamed at once and deleted a little later.
+/// A removed replica's directory is renamed in the background and deleted a little later.
 fn is_gone(cluster: &Cluster, broker: i32) -> Result<(), String> {
     let dir = &cluster.node(broker).log_dir;
     let left = |number: usize| dir.join(format!("{TOPIC}-{number}")).exists();
-    expect(!(0..PARTITIONS).any(left), || format!("node {broker} still has replicas"))
+    wait_until(MOVED_MAX, "the removed replicas to go", || {
+        expect(!(0..PARTITIONS).any(left), || format!("node {broker} still has replicas"))
+    })
+    .map(drop)
 }
 
 /// Throttles are set and cleared although broker 2, which has replicas, is down.
