@@ -11,25 +11,13 @@ use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::wire::{UnknownTags, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
+use super::recording::ConditionSources;
 use super::{Call, Handled};
-use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
-use crate::gateway::Gateway;
 use crate::load::LoadHistory;
-use crate::remote_logs::RemoteLogs;
-use crate::replicas::Replicas;
 
 const DAMAGED_MAX: usize = 1_000;
-
-/// The parts of the broker that a report describes.
-pub(crate) struct Sources<'a> {
-    pub gateway: &'a Gateway,
-    pub replicas: &'a Replicas,
-    pub coordinators: &'a Coordinators,
-    pub remote_logs: &'a RemoteLogs,
-    pub topic_creation: &'a AutoTopicCreation,
-}
 
 /// Returns the request's flags if it asks for a report.
 pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
@@ -39,8 +27,13 @@ pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
 
 /// Traffic, sizes and the page's address need DESCRIBE on the cluster, as DescribeLogDirs does. A topic or group appears only
 /// with DESCRIBE on it.
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], history: &mut LoadHistory, sources: Sources<'_>) -> Handled {
-    let Sources { gateway, replicas, coordinators, remote_logs, topic_creation } = sources;
+pub(crate) fn handle(
+    call: &Call<'_>,
+    body: &[u8],
+    history: &mut LoadHistory,
+    sources: ConditionSources<'_>,
+) -> Handled {
+    let ConditionSources { gateway, replicas, coordinators, remote_logs, topic_creation, .. } = sources;
     let (flags, rights, now_ms) = (requested(call, body).unwrap_or(0), call.rights(), call.world.now.mono_ms);
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
     history.watch(now_ms);

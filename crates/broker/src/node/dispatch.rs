@@ -238,9 +238,7 @@ impl Node {
         let (call, replicas, gateway) = (call!(self, cx, now), &mut self.replicas, &mut self.gateway);
         if load::requested(call, body).is_some() {
             self.threads.iter_mut().for_each(|thread| gateway.collect_traffic(&mut thread.0.get_mut().traffic));
-            let Self { coordinators, remote_logs, topic_creation, load: history, .. } = self;
-            let sources = load::Sources { gateway, replicas, coordinators, remote_logs, topic_creation };
-            load::handle(call, body, history, sources)
+            load::handle(call, body, &mut self.load, condition_sources!(self))
         } else if let Some(group) = share_fetch::requested_report(call, body) {
             share_fetch::report(call, &group, &self.shares, replicas)
         } else if let Some(tag) = disasters::requested(call, body) {
