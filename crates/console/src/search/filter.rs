@@ -186,10 +186,19 @@ fn is_json_object(bytes: &[u8]) -> bool {
     matches!(bytes.trim_ascii(), [b'{', .., b'}']) && !is_binary(bytes)
 }
 
-/// The lower case of a sigma depends on its place in the word, which differs between a substring and the text.
+/// Letters whose lower case is not enough for a comparison, with their replacements. A sigma's depends on its place in the word,
+/// the capital of ß is SS, and Turkish pairs I with ı and İ with i.
+const FOLDS: [(&str, &str); 4] = [("ς", "σ"), ("ß", "ss"), ("ı", "i"), ("i\u{307}", "i")];
+
 fn fold_case(text: &str) -> String {
-    let lowered = text.to_lowercase();
-    if lowered.contains('ς') { lowered.replace('ς', "σ") } else { lowered }
+    let fold = |text: String, (from, to): (&str, &str)| if text.contains(from) { text.replace(from, to) } else { text };
+    FOLDS.into_iter().fold(text.to_lowercase(), fold)
+}
+
+/// Whether the bytes have a letter that [`FOLDS`] turns into ASCII.
+fn folds_to_ascii(bytes: &[u8]) -> bool {
+    let is_letter = |at: usize| ["ß", "ẞ", "ı", "İ"].iter().any(|letter| bytes[at..].starts_with(letter.as_bytes()));
+    memchr::memchr3_iter(0xc3, 0xc4, 0xe1, bytes).any(is_letter)
 }
 
 impl TextCondition {
@@ -216,7 +225,7 @@ impl TextCondition {
     }
 
     fn is_literally_in(&mut self, bytes: &[u8]) -> bool {
-        if self.is_ascii || bytes.is_ascii() {
+        if bytes.is_ascii() || self.is_ascii && !folds_to_ascii(bytes) {
             bytes.clone_into(&mut self.lowered);
             self.lowered.make_ascii_lowercase();
         } else {
@@ -280,7 +289,11 @@ mod tests {
 
     #[test]
     fn a_text_matches_in_any_case_and_through_json_escapes() {
-        let found: [(&str, &[u8]); 9] = [
+        let found: [(&str, &[u8]); 13] = [
+            ("istanbul", "İSTANBUL".as_bytes()),
+            ("Diyarbakır", "DİYARBAKIR".as_bytes()),
+            ("straße", b"STRASSE"),
+            ("strasse", "Straße".as_bytes()),
             ("ΠΡΟΣ", "ΠΡΟΣΦΟΡΑ".as_bytes()),
             ("Müller", "Herr MÜLLER".as_bytes()),
             ("Müller", br#"{"name":"M\u00DCller"}"#),
