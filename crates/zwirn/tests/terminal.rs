@@ -256,6 +256,19 @@ fn lag_is_unknown_if_acls_hide_a_topic() {
 }
 
 #[test]
+fn can_stop_is_unknown_only_if_a_hidden_topic_exists() {
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let user = User::new("stop-acls", &format!("{authorizer}\nallow.everyone.if.no.acl.found=true\n"));
+    let hide = "acls --add --allow-principal User:other --operation Read --topic";
+    user.expect(&format!("{hide} absent"), "", 0, "");
+    user.expect("can-stop 1", "", 0, "yes");
+    user.expect("rebalance", "", 0, "No move");
+    user.expect("produce secret", "a\n", 0, "");
+    user.expect(&format!("{hide} secret"), "", 0, "");
+    user.expect("can-stop 1", "", 2, "may have a topic that this user cannot see");
+}
+
+#[test]
 fn a_literal_acl_does_not_vouch_for_the_prefix_of_the_same_name() {
     let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     let user = User::new("lag-prefix", &format!("{authorizer}\nallow.everyone.if.no.acl.found=true\n"));

@@ -8,8 +8,8 @@ use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use chronicle::{EventKind, Query, TAG};
 use protocol::wire::UnknownTags;
 
-use super::broker_defaults::{Handover, compare_policies, setting_on};
-use super::recordings::{MIN_ISR, MissingRecording, PATIENCE};
+use super::broker_defaults::{Handover, compare_policies, min_isr_on};
+use super::recordings::{MissingRecording, PATIENCE};
 use super::visibility::Visibility;
 use super::{Client, ClientError, ClusterNode};
 
@@ -69,10 +69,10 @@ impl Client {
                 topic.escape_debug()
             ));
         }
-        if live_brokers.contains(&node) {
-            gaps.extend(self.hidden_replicas(node, &names));
-        } else if is_broker && !Visibility::ask(self)?.has_all_topics {
-            gaps.push(format!("broker {node} is fenced, and may have a topic that this user cannot see; the user needs Describe on all topics"));
+        if is_broker && Visibility::may_miss_topics(self)? {
+            gaps.push(format!(
+                "broker {node} may have a topic that this user cannot see; the user needs Describe on all topics"
+            ));
         }
         for hosted in &mut partitions {
             hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);
@@ -94,6 +94,9 @@ impl Client {
             compare_policies(self, handovers.filter(|one| is_asked(&one.from) && is_asked(&one.to)).collect());
         let other_policies = policies.conflicts.into_iter().map(|conflict| (conflict.to, conflict.topic)).collect();
         gaps.extend(policies.gaps);
+        gaps.extend(
+            silent.contains(&node).then(|| format!("broker {node} does not say whether its followers are intact")),
+        );
         gaps.extend(unknown_successors(node, &partitions, &live_brokers, &silent));
         let is_known = is_broker || voters.contains(&node);
         Ok(ClusterState {
@@ -117,7 +120,7 @@ impl Client {
         let shared = Vec::from_iter(partitions.iter_mut().filter(|hosted| hosted.isr.contains(&broker)));
         let mut topics: Vec<String> = shared.iter().map(|hosted| hosted.topic.clone()).collect();
         topics.dedup();
-        let min_isr = setting_on(self, broker, &topics, MIN_ISR)?;
+        let min_isr = min_isr_on(self, broker, &topics)?;
         for hosted in shared {
             hosted.min_isr = hosted.min_isr.max(min_isr[&hosted.topic]);
         }
@@ -147,31 +150,6 @@ impl Client {
             std::thread::sleep(Duration::from_millis(voter_watch::INTERVAL_MS as u64));
         }
         Err(ClientError::Timeout(NO_CONTROLLER.to_owned()))
-    }
-
-    /// Returns a sentence if the broker has, or may have, a replica of another topic than the visible ones.
-    fn hidden_replicas(&mut self, broker: i32, visible: &[String]) -> Option<String> {
-        let mut client = self.with_short_timeouts();
-        client.settings.api_timeout = PATIENCE;
-        match client.describe_log_dirs(broker) {
-            Err(error) => Some(format!(
-                "broker {broker} does not list its replicas, so some may be hidden from this user: {error}"
-            )),
-            Ok(dirs) => {
-                let mut topics = dirs.iter().flat_map(|dir| &dir.replicas).map(|(topic, ..)| topic);
-                let why = format!(
-                    "broker {broker} has a topic that this user cannot see; the user needs Describe on all topics"
-                );
-                if topics.any(|topic| visible.binary_search(topic).is_err()) {
-                    return Some(why);
-                }
-                let may_hide = dirs.iter().any(|dir| dir.error.is_some())
-                    && !Visibility::ask(&mut client).is_ok_and(|visibility| visibility.has_all_topics);
-                may_hide.then(|| format!(
-                    "a failed directory of broker {broker} may have a topic that this user cannot see; the user needs Describe on all topics"
-                ))
-            }
-        }
     }
 
     /// Asks the unfenced brokers.

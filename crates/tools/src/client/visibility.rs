@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use chronicle::load::{LoadReport, TAG, WITH_GAPS};
 use protocol::error::ErrorCode;
+use protocol::messages::DescribeClusterRequest;
+use protocol::wire::UnknownTags;
 use security::acl::{AclFilter, PatternType, ResourceType, WILDCARD};
 
-use super::{Client, ClientError, Topics};
+use super::{Client, ClientError, Target, Topics};
 
 /// Brokers leave hidden topics and groups out of their responses without an error.
 pub struct Visibility {
@@ -19,6 +22,19 @@ impl Visibility {
         let has_all = Visibility::ask(client).is_ok_and(|visibility| visibility.has_all_topics);
         (!has_all)
             .then_some("Warning: this covers only the topics that this user may describe, and ACLs may hide others.")
+    }
+
+    /// Returns whether a topic may exist that the user cannot see. The brokers' lists of their replicas cannot rule that out,
+    /// because they omit offline ones. Zwirn tells whether such a topic exists, and Apache Kafka only whether ACLs would hide one.
+    pub fn may_miss_topics(client: &mut Client) -> Result<bool, ClientError> {
+        if Visibility::ask(client)?.has_all_topics {
+            return Ok(false);
+        }
+        let build =
+            |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, &[WITH_GAPS]), ..Default::default() };
+        let answer = client.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
+        let gaps = answer.get()?.unknown_tags.get(TAG).and_then(|report| LoadReport::decode(report).ok()?.gaps);
+        Ok(gaps.is_none_or(|gaps| gaps.has_hidden_topics))
     }
 
     pub fn ask(client: &mut Client) -> Result<Visibility, ClientError> {

@@ -7,7 +7,7 @@ use protocol::NodeId;
 
 use super::owner::Job;
 use super::report::{counted, ids, names, remedy};
-use super::survey::{Survey, explain};
+use super::survey::{Survey, explain, refuse_hidden_topics};
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
 use crate::bootstrap;
@@ -91,7 +91,7 @@ impl Drain {
             } else if !obstacles.is_empty() {
                 mover.terminal.line(obstacles);
             }
-            mover.check_policies(layout, &plan)?;
+            mover.check_policies(layout, &plan, |_| false)?;
             if awaited > 0 {
                 mover.terminal.line(format_args!("The drain also waits for {}.", counted(awaited, "running move")));
             }
@@ -125,7 +125,7 @@ impl Drain {
     /// Says that the brokers have no replicas, and which records may still be on their disks.
     fn conclude(&self, mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
         let layout = &survey.layout;
-        survey.refuse_unlisted(self.leaving.iter(), &mut mover.client)?;
+        refuse_hidden_topics(&mut mover.client)?;
         let voters =
             mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| NodeId(voter.id)).collect());
         let voters: Option<Vec<NodeId>> = voters.ok();

@@ -105,11 +105,21 @@ impl<'a, 't> Mover<'a, 't> {
         }
     }
 
-    /// Refuses a plan that hands records to a broker whose cleanup policy would remove them.
-    fn check_policies(&mut self, layout: &Layout, plan: &Plan) -> Result<(), String> {
-        let handovers = plan.moves.iter().flat_map(|(index, to)| {
-            let partition = &layout.partitions[*index];
-            Handover::between(&partition.topic, &NodeId::to_wire(&partition.isr), &NodeId::to_wire(to))
+    /// Refuses a plan that hands records to a broker whose cleanup policy would remove them. The run also elects the preferred
+    /// leader of each partition that `is_elected`.
+    fn check_policies(
+        &mut self,
+        layout: &Layout,
+        plan: &Plan,
+        is_elected: impl Fn(&PartitionState) -> bool,
+    ) -> Result<(), String> {
+        let handovers = layout.partitions.iter().enumerate().flat_map(|(index, p)| {
+            let (from, to) = match plan.moves.get(&index) {
+                Some(to) => (&p.isr[..], &to[..]),
+                None if is_elected(p) => (p.leader.as_slice(), p.replicas.get(..1).unwrap_or_default()),
+                None => return Vec::new(),
+            };
+            Handover::between(&p.topic, &NodeId::to_wire(from), &NodeId::to_wire(to))
         });
         let is_between_live = |one: &Handover| layout.is_alive(NodeId(one.from)) && layout.is_alive(NodeId(one.to));
         let check = compare_policies(&self.client, handovers.filter(is_between_live).collect());

@@ -4,7 +4,7 @@ use metadata::planner::{Layout, PartitionState, Plan};
 
 use super::owner::{Job, unfinished_jobs};
 use super::report::{counted, names, remedy};
-use super::survey::Survey;
+use super::survey::{Survey, refuse_hidden_topics};
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, is_misled};
 use crate::argparse::{Program, flag};
 use crate::bootstrap;
@@ -59,7 +59,7 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
         let layout = &survey.layout;
         let plan = layout.rebalance();
         mover.print_plan(&survey, &plan);
-        mover.check_policies(layout, &plan)?;
+        mover.check_policies(layout, &plan, |_| true)?;
         let awaited = if round == 0 { running } else { 0 };
         if awaited > 0 {
             mover.terminal.line(format_args!("The rebalance also waits for {}.", counted(awaited, "running move")));
@@ -95,7 +95,7 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
 
 fn refuse_conflict(mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
     refuse_outage(&survey.layout)?;
-    survey.refuse_unlisted(survey.layout.brokers.keys(), &mut mover.client)?;
+    refuse_hidden_topics(&mut mover.client)?;
     for job in unfinished_jobs(&mut mover.client) {
         if let Job::Drain(id) = job
             && survey.layout.partitions.iter().any(|p| p.replicas.contains(&id) || p.removing.contains(&id))

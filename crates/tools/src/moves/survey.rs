@@ -32,8 +32,6 @@ pub struct Survey {
     pub dirs: BTreeMap<NodeId, Vec<Vec<String>>>,
     /// The brokers that have reported a device, as only Zwirn does.
     pub zwirn_brokers: BTreeSet<NodeId>,
-    /// The brokers that have listed the replicas of all their directories, including those of hidden topics.
-    pub fully_listed: BTreeSet<NodeId>,
     /// The brokers that are up and have a directory without a cordon.
     pub open_brokers: BTreeSet<NodeId>,
     /// The directories that may be empty mount points. No room includes them, because a mount would hide their replicas.
@@ -68,21 +66,6 @@ impl Survey {
                 let room = self.layout.brokers.get_mut(id).and_then(|broker| broker.room.as_mut());
                 room.into_iter().for_each(|room| room.take_from(disk, rest));
             }
-        }
-    }
-
-    /// A broker that is down, or has a failed directory, does not list the replicas of hidden topics.
-    pub fn refuse_unlisted<'a>(
-        &self,
-        mut brokers: impl Iterator<Item = &'a NodeId>,
-        client: &mut Client,
-    ) -> Result<(), String> {
-        match brokers.find(|id| !self.fully_listed.contains(id)) {
-            Some(id) if !Visibility::ask(client).map_err(explain)?.has_all_topics => Err(format!(
-                "Broker {id} cannot list all its replicas, and may have some of topics that this user cannot see. The tool needs \
-                 DESCRIBE on all topics."
-            )),
-            _ => Ok(()),
         }
     }
 
@@ -195,7 +178,6 @@ impl Surveyor {
         if response.error_code != 0 {
             return Err(ClientError::server(ErrorCode::from_i16(response.error_code), None));
         }
-        survey.fully_listed.extend(response.results.iter().all(|dir| dir.error_code == 0).then_some(broker));
         let mut spaces = Vec::new();
         for dir in response.results.iter().filter(|dir| dir.error_code == 0) {
             for topic in &dir.topics {
@@ -221,6 +203,17 @@ impl Surveyor {
         let (room, dirs) = Room::of_dirs(spaces, self.free_percent_min);
         survey.dirs.insert(broker, dirs);
         Ok((!room.0.is_empty()).then_some(room))
+    }
+}
+
+/// Refuses to speak for all replicas of a broker unless the user sees all topics.
+pub fn refuse_hidden_topics(client: &mut Client) -> Result<(), String> {
+    match Visibility::may_miss_topics(client).map_err(explain)? {
+        true => {
+            Err("The brokers may have a topic that this user cannot see. The tool needs DESCRIBE on all topics."
+                .to_owned())
+        }
+        false => Ok(()),
     }
 }
 
