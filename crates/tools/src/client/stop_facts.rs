@@ -47,18 +47,7 @@ impl Client {
         let is_broker = brokers.iter().any(|other| other.id == node);
         let live_brokers: Vec<i32> = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
         let (voters, voters_caught_up) = self.voters_in_touch(node)?;
-        let names: Vec<String> = self.topic_names()?.into_keys().collect();
-        let mut partitions = Vec::new();
-        for topic in self.describe_by_metadata(&names)? {
-            let mine = topic.partitions.into_iter().filter(|partition| partition.replicas.contains(&node));
-            partitions.extend(mine.map(|partition| HostedPartition {
-                topic: topic.name.clone(),
-                partition: partition.partition,
-                replicas: partition.replicas,
-                isr: partition.isr,
-                min_isr: 1,
-            }));
-        }
+        let mut partitions = self.hosted_partitions(node)?;
         let mut topics: Vec<String> = partitions.iter().map(|hosted| hosted.topic.clone()).collect();
         topics.dedup();
         let min_isr = self.min_isr(&topics)?;
@@ -113,6 +102,23 @@ impl Client {
             other_policies,
             gaps,
         })
+    }
+
+    /// Returns the node's partitions, topic by topic. Their `min_isr` is 1.
+    fn hosted_partitions(&mut self, node: i32) -> Result<Vec<HostedPartition>, ClientError> {
+        let names: Vec<String> = self.topic_names()?.into_keys().collect();
+        let mut partitions = Vec::new();
+        for topic in self.describe_by_metadata(&names)? {
+            let mine = topic.partitions.into_iter().filter(|partition| partition.replicas.contains(&node));
+            partitions.extend(mine.map(|partition| HostedPartition {
+                topic: topic.name.clone(),
+                partition: partition.partition,
+                replicas: partition.replicas,
+                isr: partition.isr,
+                min_isr: 1,
+            }));
+        }
+        Ok(partitions)
     }
 
     /// Any broker in an ISR may become the leader, and then its own default for `min.insync.replicas` applies.
