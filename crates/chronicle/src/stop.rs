@@ -21,7 +21,7 @@ pub struct HostedPartition {
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
     pub node: i32,
-    /// The node is a registered broker or a voter.
+    /// The node is a registered broker or a voter, or has replicas.
     pub is_known: bool,
     pub partitions: Vec<HostedPartition>,
     /// The voters of the metadata quorum.

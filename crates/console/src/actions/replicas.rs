@@ -107,7 +107,9 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
             );
         }
         warn_of_less_protection(action, &original, new, &nodes);
-        handovers.extend(Handover::between(topic, &isr, new));
+        let is_up = |id: &i32| node(id).is_none_or(|node| !node.fenced);
+        handovers
+            .extend(Handover::between(topic, &isr, new).into_iter().filter(|one| is_up(&one.from) && is_up(&one.to)));
         action.record_change(format!("replicas of {topic}-{partition}"), current, new.clone());
     }
     warn_of_other_policies(action, handovers, &silent);
@@ -121,12 +123,10 @@ fn warn_of_unfit_leaders(action: &mut Action<'_>, unfit: &BTreeMap<i32, String>,
     }
 }
 
-/// The brokers that are down or `silent` have warnings of their own.
+/// The `silent` brokers have warnings of their own.
 fn warn_of_other_policies(action: &mut Action<'_>, mut handovers: BTreeSet<Handover>, silent: &BTreeSet<i32>) {
-    let client = &action.session.client;
-    let answers = |id: &i32| client.metadata.brokers.contains_key(id) && !silent.contains(id);
-    handovers.retain(|one| answers(&one.from) && answers(&one.to));
-    let check = compare_policies(client, handovers);
+    handovers.retain(|one| !silent.contains(&one.from) && !silent.contains(&one.to));
+    let check = compare_policies(&action.session.client, handovers);
     if let Some(conflict) = check.conflicts.first() {
         action.warn(conflict.describe_conflict());
     } else if let Some(gap) = check.gaps.first() {

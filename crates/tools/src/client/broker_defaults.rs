@@ -62,6 +62,10 @@ pub fn compare_policies(client: &Client, handovers: BTreeSet<Handover>) -> Polic
 
 /// A topic whose settings the user cannot read may follow the broker's default, so that one stands in for it.
 fn policies_on(client: &Client, broker: i32, topics: &[String], gaps: &mut Vec<String>) -> BTreeMap<String, String> {
+    if !client.metadata.brokers.contains_key(&broker) {
+        gaps.push(format!("broker {broker} is down, or has no address on this listener"));
+        return BTreeMap::new();
+    }
     let mut client = with_short_deadline(client);
     let mut policies = match client.topic_setting(Target::Broker(broker), topics, "cleanup.policy") {
         Ok(policies) => policies,

@@ -44,7 +44,7 @@ impl Client {
     /// Collects the state that decides whether `node` can be stopped. Only `ReplicaFaults` needs more than Kafka's APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
         let brokers = self.describe_cluster(true)?.nodes;
-        let is_broker = brokers.iter().any(|other| other.id == node);
+        let is_listed = brokers.iter().any(|other| other.id == node);
         let live_brokers: Vec<i32> = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
         let (voters, voters_caught_up) = self.voters_in_touch(node)?;
         let mut partitions = self.hosted_partitions(node)?;
@@ -58,9 +58,15 @@ impl Client {
                 topic.escape_debug()
             ));
         }
-        if is_broker && Visibility::may_miss_topics(self)? {
+        // A voter that is not listed may be a broker without the tool's listener, so this applies to every node.
+        if Visibility::may_miss_topics(self)? {
             gaps.push(format!(
-                "broker {node} may have a topic that this user cannot see; the user needs Describe on all topics"
+                "node {node} may have a topic that this user cannot see; the user needs Describe on all topics"
+            ));
+        }
+        if !is_listed && !partitions.is_empty() {
+            gaps.push(format!(
+                "broker {node} has replicas, and is unregistered or has no address on this tool's listener"
             ));
         }
         for hosted in &mut partitions {
@@ -87,7 +93,7 @@ impl Client {
             silent.contains(&node).then(|| format!("broker {node} does not say whether its followers are intact")),
         );
         gaps.extend(unknown_successors(node, &partitions, &live_brokers, &silent));
-        let is_known = is_broker || voters.contains(&node);
+        let is_known = is_listed || !partitions.is_empty() || voters.contains(&node);
         Ok(ClusterState {
             node,
             is_known,

@@ -7,7 +7,7 @@ use protocol::NodeId;
 
 use super::owner::Job;
 use super::report::{counted, ids, names, remedy};
-use super::survey::{Survey, explain, refuse_hidden_topics};
+use super::survey::{Survey, explain};
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
 use crate::bootstrap;
@@ -78,6 +78,7 @@ impl Drain {
 
     fn run(&self, mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String> {
         for round in 0..ROUNDS_MAX {
+            survey.refuse_hidden_parts(&mut mover.client)?;
             let layout = &survey.layout;
             let plan = layout.drain(&self.leaving, self.keeps_racks);
             let is_awaited = |p: &PartitionState| self.concerns(p) && p.is_reassigning() && p.leader.is_some();
@@ -125,7 +126,6 @@ impl Drain {
     /// Says that the brokers have no replicas, and which records may still be on their disks.
     fn conclude(&self, mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
         let layout = &survey.layout;
-        refuse_hidden_topics(&mut mover.client)?;
         let voters =
             mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| NodeId(voter.id)).collect());
         let voters: Option<Vec<NodeId>> = voters.ok();

@@ -4,7 +4,7 @@ use metadata::planner::{Layout, PartitionState, Plan};
 
 use super::owner::{Job, unfinished_jobs};
 use super::report::{counted, names, remedy};
-use super::survey::{Survey, refuse_hidden_topics};
+use super::survey::Survey;
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, is_misled};
 use crate::argparse::{Program, flag};
 use crate::bootstrap;
@@ -94,8 +94,8 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
 }
 
 fn refuse_conflict(mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
+    survey.refuse_hidden_parts(&mut mover.client)?;
     refuse_outage(&survey.layout)?;
-    refuse_hidden_topics(&mut mover.client)?;
     for job in unfinished_jobs(&mut mover.client) {
         if let Job::Drain(id) = job
             && survey.layout.partitions.iter().any(|p| p.replicas.contains(&id) || p.removing.contains(&id))

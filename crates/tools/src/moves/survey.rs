@@ -39,6 +39,8 @@ pub struct Survey {
     pub dirs_with_strays: Vec<(NodeId, String)>,
     /// The brokers that are not fenced and did not answer.
     silent: BTreeSet<NodeId>,
+    /// The brokers that are in sync for a partition with a leader, although the cluster does not list them.
+    unlisted: BTreeSet<NodeId>,
 }
 
 impl Survey {
@@ -67,6 +69,22 @@ impl Survey {
                 room.into_iter().for_each(|room| room.take_from(disk, rest));
             }
         }
+    }
+
+    /// Refuses to plan if a broker or a topic is hidden from the tool. A cancellation needs neither.
+    pub fn refuse_hidden_parts(&self, client: &mut Client) -> Result<(), String> {
+        if let Some(id) = self.unlisted.first() {
+            return Err(format!(
+                "Broker {id} is in sync, and has no address on this tool's listener. Connect to a listener that all brokers have."
+            ));
+        }
+        if Visibility::may_miss_topics(client).map_err(explain)? {
+            return Err(
+                "The brokers may have a topic that this user cannot see. The tool needs DESCRIBE on all topics."
+                    .to_owned(),
+            );
+        }
+        Ok(())
     }
 
     /// Returns the reason why no plan can rest on this survey.
@@ -148,6 +166,9 @@ impl Surveyor {
                 let (adding, removing) = (NodeId::from_wire(&adding), NodeId::from_wire(&removing));
                 replicas.retain(|id| !removing.contains(id));
                 let (isr, leader) = (NodeId::from_wire(&partition.isr), Some(leader).filter(|id| id.is_known()));
+                if leader.is_some() || partition.error == ErrorCode::ListenerNotFound {
+                    survey.unlisted.extend(isr.iter().filter(|id| !survey.layout.brokers.contains_key(id)));
+                }
                 // A broker that lists the replica is refilling it, or has a full disk.
                 let is_failed = |id: &NodeId| survey.dirs.contains_key(id) && size(id).is_none() && !isr.contains(id);
                 let offline = partition.offline_replicas.iter().copied().map(NodeId).filter(is_failed).collect();
@@ -203,17 +224,6 @@ impl Surveyor {
         let (room, dirs) = Room::of_dirs(spaces, self.free_percent_min);
         survey.dirs.insert(broker, dirs);
         Ok((!room.0.is_empty()).then_some(room))
-    }
-}
-
-/// Refuses to speak for all replicas of a broker unless the user sees all topics.
-pub fn refuse_hidden_topics(client: &mut Client) -> Result<(), String> {
-    match Visibility::may_miss_topics(client).map_err(explain)? {
-        true => {
-            Err("The brokers may have a topic that this user cannot see. The tool needs DESCRIBE on all topics."
-                .to_owned())
-        }
-        false => Ok(()),
     }
 }
 
