@@ -108,6 +108,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story segments", false, shapes::segments),
     ("story refused-at-start", false, shapes::refused_at_start),
     ("story listeners", false, listeners::story),
+    ("story partial-listener", false, listeners::partial),
     ("story bad-input", false, bad_input::story),
     ("story bad-batches", false, batches::story),
     ("story busy-node", false, busy::story),

@@ -1,11 +1,12 @@
-//! Adds and removes a listener on a running broker, which only real sockets can test.
+//! Adds and removes a listener on a running broker, and runs the tools through a listener that one broker lacks. Only real
+//! sockets can test that.
 
 use std::net::TcpStream;
 use std::time::Duration;
 
 use super::bad_input::is_closed;
 use super::cluster::Cluster;
-use super::{Env, expect, wait_until, wire};
+use super::{Env, Side, expect, wait_until, wire};
 use crate::ports::free_ports;
 
 const SOON: Duration = Duration::from_secs(20);
@@ -58,6 +59,39 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     })?;
     notes.push(format!("its connections were closed after {} ms", gone.as_millis()));
     expect(wire::metadata(cluster.node(1).port, "none")?.brokers == [1], || "the others have suffered".to_owned())?;
+    cluster.done();
+    Ok(())
+}
+
+/// The cluster does not list node 1 on the new listener, although it runs and is in sync.
+pub fn partial(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
+    let ports = free_ports(3)?;
+    let cluster = Cluster::serving(env, Side::Zwirn, "partial-listener", 3, &|plan| {
+        let (client, controller, new) = (plan.client_port(), plan.controller_port(plan.id), ports[plan.id - 1]);
+        let new = if plan.id == 1 { String::new() } else { format!(",NEW://127.0.0.1:{new}") };
+        format!(
+            "listeners=PLAINTEXT://127.0.0.1:{client},CONTROLLER://127.0.0.1:{controller}{new}\n\
+             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,NEW:PLAINTEXT\n"
+        )
+    })?;
+    cluster.create_topic(env, "t", 3, &[])?;
+    let run = |line: &str| env.line(&format!("{line} --bootstrap-server 127.0.0.1:{}", ports[1]));
+    // The answer has another reason until the other voters have caught up.
+    for (line, text) in [("can-stop 1", "broker 1 has replicas"), ("can-stop 2", "broker 1 ")] {
+        wait_until(SOON, "an answer that names broker 1", || {
+            let verdict = run(line)?;
+            expect(verdict.code != Some(0), || verdict.complaint("it should not say yes"))?;
+            verdict.has(text).map(drop)
+        })?;
+    }
+    for (line, code, text) in [
+        ("drain 1", 1, "Broker 1 is in sync, and has no address"),
+        ("rebalance", 1, "Broker 1 is in sync, and has no address"),
+        ("quarantine list", 0, "Broker 1 has replicas and no address"),
+    ] {
+        let said = run(line)?.code_is(code)?;
+        expect(said.stderr.contains(text), || said.complaint("it should name broker 1"))?;
+    }
     cluster.done();
     Ok(())
 }
