@@ -74,23 +74,20 @@ pub fn partial(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
              listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,NEW:PLAINTEXT\n"
         )
     })?;
-    cluster.create_topic(env, "t", 3, &[])?;
     let run = |line: &str| env.line(&format!("{line} --bootstrap-server 127.0.0.1:{}", ports[1]));
+    // No partition shows yet that the broker exists.
+    for (line, code) in [("drain 2", 1), ("rebalance", 1), ("quarantine list", 0), ("metadata adopt", 1)] {
+        let said = run(line)?.code_is(code)?;
+        expect(said.stderr.contains("roker 1 has no address"), || said.complaint("it should name broker 1"))?;
+    }
+    cluster.create_topic(env, "t", 3, &[])?;
     // The answer has another reason until the other voters have caught up.
-    for (line, text) in [("can-stop 1", "broker 1 has replicas"), ("can-stop 2", "broker 1 ")] {
+    for (line, text) in [("can-stop 1", "broker 1 has no address"), ("can-stop 2", "broker 1 ")] {
         wait_until(SOON, "an answer that names broker 1", || {
             let verdict = run(line)?;
             expect(verdict.code != Some(0), || verdict.complaint("it should not say yes"))?;
             verdict.has(text).map(drop)
         })?;
-    }
-    for (line, code, text) in [
-        ("drain 1", 1, "Broker 1 is in sync, and has no address"),
-        ("rebalance", 1, "Broker 1 is in sync, and has no address"),
-        ("quarantine list", 0, "Broker 1 has replicas and no address"),
-    ] {
-        let said = run(line)?.code_is(code)?;
-        expect(said.stderr.contains(text), || said.complaint("it should name broker 1"))?;
     }
     cluster.done();
     Ok(())

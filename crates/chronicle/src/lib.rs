@@ -57,5 +57,8 @@ pub const LOG_START_TAG: u32 = TAG + 11;
 /// The tagged field of DescribeCluster in which the page names its visitor's address. The response has it with the value 1 if the
 /// user's ACLs allow at least as much from that address as from any other.
 pub const VISITOR_TAG: u32 = TAG + 19;
+/// This field of a DescribeCluster response names the brokers that the response omits because they lack the caller's listener. Each has
+/// its id, and a byte that is 1 if it is fenced.
+pub const UNLISTED_TAG: u32 = TAG + 23;
 /// The tagged field of DescribeCluster in which a node announces one of its events to another node.
 pub const ANNOUNCEMENT_TAG: u32 = TAG + 70;

@@ -100,9 +100,9 @@ pub struct Gaps {
     pub has_hidden_topics: bool,
     /// This broker coordinates a group that the requester may not list.
     pub has_hidden_groups: bool,
-    /// A partition of `__consumer_offsets` has no leader, so no broker lists its groups.
+    /// A partition of `__consumer_offsets` has no leader on the caller's listener, so no broker there lists its groups.
     pub has_offline_groups: bool,
-    /// A partition of `__transaction_state` has no leader.
+    /// A partition of `__transaction_state` has none.
     pub has_offline_transactions: bool,
     pub groups_with_hidden_topics: BTreeSet<String>,
 }

@@ -71,6 +71,9 @@ pub fn overview(session: &mut Session) -> Result<Value> {
             .then_some("This user may not describe every topic, so the state of the others is unknown."),
         mirrors.is_unknown.then_some("The state of the mirrors is unknown."),
     ];
+    let unlisted = |id| format!("Broker {id} has no address on the page's listener, so its state is unknown.");
+    let unknown =
+        Vec::from_iter(unknown.into_iter().flatten().map(str::to_owned).chain(cluster.unlisted.keys().map(unlisted)));
     offline.extend(late);
     offline.truncate(NAMED_MAX);
     let damaged = survey.damaged().into_iter().map(|(topic, number)| format!("{topic}-{number}"));
@@ -86,7 +89,7 @@ pub fn overview(session: &mut Session) -> Result<Value> {
         "wrong": wrong,
         "partitions_in_trouble": offline,
         "situation": situation,
-        "unknown": unknown.into_iter().flatten().collect::<Vec<_>>(),
+        "unknown": unknown,
     }))
 }
 

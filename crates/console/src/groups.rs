@@ -66,7 +66,10 @@ fn all_groups(session: &mut Session, survey: &Survey, topic: Option<&str>, part:
     let mut unknown: Vec<String> =
         missing.iter().map(|node| format!("Broker {node} did not list its groups.")).collect();
     if survey.gaps().any(|gaps| gaps.has_offline_groups) {
-        unknown.push("A partition of __consumer_offsets has no leader, so its groups are missing.".to_owned());
+        unknown.push(
+            "A partition of __consumer_offsets has no leader that the page can reach, so its groups are missing."
+                .to_owned(),
+        );
     }
     if survey.gaps().any(|gaps| gaps.has_hidden_groups) {
         unknown.push("This user may not describe every group, so some are missing.".to_owned());

@@ -364,10 +364,16 @@ fn investigate(client: &mut Client, query: &Query, about: &Subject) -> Result<Wh
         MissingRecording::Denied => format!("Node {id} denied the request: it needs DESCRIBE on the cluster."),
     });
     let mut missing: Vec<String> = missing.collect();
+    let unlisted = recordings.unlisted.iter().filter(|id| recordings.told.iter().all(|told| told.node != **id));
+    missing.extend(
+        unlisted
+            .map(|id| format!("Broker {id} has no address on this listener, so most of its own events are missing.")),
+    );
     let silent =
         recordings.silent.iter().filter(|(_, why)| *why == MissingRecording::Away).map(|(id, _)| *id).collect();
-    let asked: Vec<i32> =
+    let mut asked: Vec<i32> =
         recordings.told.iter().map(|told| told.node).chain(recordings.silent.iter().map(|(id, _)| *id)).collect();
+    asked.extend(&recordings.unlisted);
     let seen = merge(std::mem::take(&mut recordings.told));
     missing.extend(unasked_nodes(&seen, &asked, about, client.settings.controllers));
     let mut now = chronicle::clocks::diagnose(std::mem::take(&mut recordings.clock_offsets_ms));
@@ -379,8 +385,9 @@ fn investigate(client: &mut Client, query: &Query, about: &Subject) -> Result<Wh
     }
     if let (Subject::Broker(id), false) = (about, client.settings.controllers) {
         let is_voter = |entry: &MergedEvent| matches!(&entry.event.kind, EventKind::Membership { voters, .. } if voters.contains(id));
-        if !recordings.nodes.iter().any(|node| node.id == *id) && !why.seen.iter().any(is_voter) {
-            let ids: Vec<String> = recordings.nodes.iter().map(|node| node.id.to_string()).collect();
+        let ids: Vec<i32> = recordings.nodes.iter().map(|node| node.id).chain(recordings.unlisted.clone()).collect();
+        if !ids.contains(id) && !why.seen.iter().any(is_voter) {
+            let ids: Vec<String> = ids.iter().map(i32::to_string).collect();
             why.report_absence(&format!("There is no broker {id} now; the registered brokers are {}.", ids.join(", ")));
             why.sentences.retain(|sentence| !sentence.events.iter().any(|at| concerns_every_broker(&why.seen[*at])));
         }

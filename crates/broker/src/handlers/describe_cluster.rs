@@ -1,6 +1,6 @@
 //! DescribeCluster (KIP-700, KIP-919): a broker lists the brokers, and a controller lists the controllers.
 
-use chronicle::VISITOR_TAG;
+use chronicle::{UNLISTED_TAG, VISITOR_TAG};
 use protocol::NodeId;
 use protocol::enums::endpoint_type;
 use protocol::error::ErrorCode;
@@ -58,13 +58,18 @@ pub(crate) fn handle(
     let visitor = request.unknown_tags.get(VISITOR_TAG).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
     let verdict =
         visitor.map(|address| UnknownTags::one(VISITOR_TAG, &[call.rights().has_all_rights_from(address).into()]));
+    let mut unknown_tags = verdict.unwrap_or(recording);
+    let unlisted = unlisted_brokers(call, request.include_fenced_brokers, gateway);
+    if here == endpoint_type::BROKER && !unlisted.is_empty() {
+        unknown_tags = unknown_tags.and(UNLISTED_TAG, &unlisted);
+    }
     let response = DescribeClusterResponse {
         endpoint_type: here,
         cluster_id: call.cluster_id.to_owned().into(),
         controller_id: controller_id.0,
         brokers,
         cluster_authorized_operations,
-        unknown_tags: verdict.unwrap_or(recording),
+        unknown_tags,
         ..Default::default()
     };
     Ok(call.respond(&response))
@@ -86,6 +91,15 @@ fn cluster_brokers(call: &Call<'_>, with_fenced: bool, gateway: &Gateway) -> Vec
             })
         })
         .collect()
+}
+
+// DIFFERS: Kafka leaves a broker that lacks the caller's listener out of DescribeCluster without a sign, so tools take the others for
+// the whole cluster. Zwirn names that broker in a tagged field.
+fn unlisted_brokers(call: &Call<'_>, with_fenced: bool, gateway: &Gateway) -> Vec<u8> {
+    let listener = gateway.listener_name(call.cx.listener, call.world.config);
+    let brokers =
+        call.world.image.brokers.values().filter(|b| (with_fenced || !b.fenced) && b.endpoint(listener).is_none());
+    brokers.flat_map(|broker| broker.id.0.to_be_bytes().into_iter().chain([broker.fenced.into()])).collect()
 }
 
 fn cluster_controllers(call: &Call<'_>, gateway: &Gateway) -> Vec<DescribeClusterBroker<'static>> {

@@ -11,6 +11,7 @@ use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::wire::{UnknownTags, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
+use super::metadata::leader_on;
 use super::recording::ConditionSources;
 use super::{Call, Handled};
 use crate::coordinators::Coordinators;
@@ -78,7 +79,8 @@ pub(crate) fn handle(
             report.lags.push(LagHistory { group: group.clone(), topic: topic.clone(), samples });
         }
     }
-    report.gaps = (flags & WITH_GAPS != 0).then(|| gaps(call, coordinators));
+    report.gaps = (flags & WITH_GAPS != 0)
+        .then(|| gaps(call, coordinators, gateway.listener_name(call.cx.listener, call.world.config)));
     let damaged = replicas.damage_reports().filter_map(|(key, _)| {
         let topic = call
             .world
@@ -96,13 +98,16 @@ pub(crate) fn handle(
     Ok(call.respond(&DescribeClusterResponse { unknown_tags, ..Default::default() }))
 }
 
-fn gaps(call: &Call<'_>, coordinators: &Coordinators) -> Gaps {
+fn gaps(call: &Call<'_>, coordinators: &Coordinators, listener: &str) -> Gaps {
     let (image, rights) = (call.world.image, call.rights());
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
     let names = image.topics.values().map(|topic| topic.name.as_str());
     let hidden: BTreeSet<&str> = names.filter(|name| !may_describe(ResourceType::Topic, name)).collect();
-    let is_offline =
-        |name: &str| image.topic(name).is_some_and(|topic| topic.partitions.values().any(|p| !p.leader.is_known()));
+    let is_offline = |name: &str| {
+        image
+            .topic(name)
+            .is_some_and(|topic| topic.partitions.values().any(|p| !leader_on(call, p, listener).1.is_known()))
+    };
     let mut gaps = Gaps {
         has_hidden_topics: !hidden.is_empty(),
         has_offline_groups: is_offline(OFFSETS_TOPIC),

@@ -7,7 +7,7 @@ use protocol::error::ErrorCode;
 use serde_json::Value;
 use tools::client::broker_defaults::{Handover, compare_policies};
 use tools::client::consumer::TopicPartition;
-use tools::client::{Cancellation, ClientError, ClusterNode, Election};
+use tools::client::{Cancellation, ClientError, Cluster, ClusterNode, Election};
 
 use super::body::{Body, ids};
 use super::{Action, ActionError, Result, check_results, counted};
@@ -51,7 +51,7 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     // The controller fences a broker only seconds after it has fallen silent.
     let survey = Survey::take(action.session)?;
     let (unfit, Survey { silent, reports, .. }) = (survey.unfit_brokers(), survey);
-    let nodes = action.session.client.describe_cluster(true)?.nodes;
+    let Cluster { nodes, unlisted, .. } = action.session.client.describe_cluster(true)?;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
     let min_isr = action.session.client.min_isr(&topics).unwrap_or_default();
@@ -73,7 +73,8 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
         let new = target.as_ref().unwrap_or(&original);
         for id in target.iter().flatten() {
             match node(id) {
-                // A broker that lacks the page's listener is not listed, so the controller has the last word.
+                None if unlisted.contains_key(id) => action.warn(format!("Broker {id} has no address on the page's listener, so its state is unknown.")),
+                // Apache Kafka does not name such a broker, so the controller has the last word.
                 None if action.is_dry_run => return Err(ActionError::conflict(format!("there is no broker {id}"))),
                 Some(node) if node.fenced => action.warn(format!("Broker {id} is down, so it cannot copy a replica.")),
                 _ if !original.contains(id) && reports.get(id).is_some_and(|report| report.has_unconfirmed_dir) => action.warn(format!(

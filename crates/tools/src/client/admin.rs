@@ -341,6 +341,8 @@ pub struct Cluster {
     pub id: String,
     pub controller: i32,
     pub nodes: Vec<ClusterNode>,
+    /// The brokers that `nodes` omits because they lack the client's listener, and whether each is fenced. Only Zwirn reports them.
+    pub unlisted: BTreeMap<i32, bool>,
 }
 
 impl Client {
@@ -449,7 +451,9 @@ fn cluster(answer: &Answer<DescribeClusterRequest>) -> Result<Cluster, ClientErr
         fenced: broker.is_fenced,
     });
     let nodes = nodes.collect();
-    Ok(Cluster { id: response.cluster_id.to_string(), controller: response.controller_id, nodes })
+    let (unlisted, _) = response.unknown_tags.get(chronicle::UNLISTED_TAG).unwrap_or_default().as_chunks::<5>();
+    let unlisted = unlisted.iter().map(|[id @ .., fenced]| (i32::from_be_bytes(*id), *fenced != 0)).collect();
+    Ok(Cluster { id: response.cluster_id.to_string(), controller: response.controller_id, nodes, unlisted })
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

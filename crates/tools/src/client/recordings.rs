@@ -38,6 +38,8 @@ pub struct Recordings {
     pub silent: Vec<(i32, MissingRecording)>,
     /// The registered brokers, or the controllers if the client was pointed at controllers.
     pub nodes: Vec<ClusterNode>,
+    /// The registered brokers that lack the client's listener.
+    pub unlisted: Vec<i32>,
     /// The errors of the requests to advertised addresses, by node. A node may have answered at another address.
     pub errors: BTreeMap<i32, ClientError>,
     /// How far at least each node's clock is ahead of this machine's.
@@ -80,7 +82,12 @@ impl Client {
     }
 
     pub fn query_recordings(&mut self, query: &Query) -> Result<Recordings, ClientError> {
-        let mut out = Recordings { nodes: self.describe_cluster(true)?.nodes, ..Recordings::default() };
+        let cluster = self.describe_cluster(true)?;
+        let mut out = Recordings {
+            nodes: cluster.nodes,
+            unlisted: cluster.unlisted.into_keys().collect(),
+            ..Recordings::default()
+        };
         let (ids, tags) = (self.learn(&out.nodes), UnknownTags::one(TAG, &query.encode()));
         let asked_ms = wall_ms();
         for (id, answer) in self.ask_nodes(&ids, &tags) {

@@ -11,7 +11,7 @@ use protocol::wire::UnknownTags;
 use super::broker_defaults::{Handover, compare_policies, min_isr_on};
 use super::recordings::{MissingRecording, PATIENCE};
 use super::visibility::Visibility;
-use super::{Client, ClientError, ClusterNode};
+use super::{Client, ClientError, Cluster, ClusterNode};
 
 const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
 
@@ -43,7 +43,7 @@ fn unknown_successors(node: i32, partitions: &[HostedPartition], live: &[i32], s
 impl Client {
     /// Collects the state that decides whether `node` can be stopped. Only `ReplicaFaults` needs more than Kafka's APIs.
     pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
-        let brokers = self.describe_cluster(true)?.nodes;
+        let Cluster { nodes: brokers, unlisted, .. } = self.describe_cluster(true)?;
         let is_listed = brokers.iter().any(|other| other.id == node);
         let live_brokers: Vec<i32> = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
         let (voters, voters_caught_up) = self.voters_in_touch(node)?;
@@ -64,10 +64,9 @@ impl Client {
                 "node {node} may have a topic that this user cannot see; the user needs Describe on all topics"
             ));
         }
-        if !is_listed && !partitions.is_empty() {
-            gaps.push(format!(
-                "broker {node} has replicas, and is unregistered or has no address on this tool's listener"
-            ));
+        let is_unlisted = unlisted.contains_key(&node) || !is_listed && !partitions.is_empty();
+        if is_unlisted {
+            gaps.push(format!("broker {node} has no address on this tool's listener, or is not registered"));
         }
         for hosted in &mut partitions {
             hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);
@@ -93,7 +92,7 @@ impl Client {
             silent.contains(&node).then(|| format!("broker {node} does not say whether its followers are intact")),
         );
         gaps.extend(unknown_successors(node, &partitions, &live_brokers, &silent));
-        let is_known = is_listed || !partitions.is_empty() || voters.contains(&node);
+        let is_known = is_listed || is_unlisted || voters.contains(&node);
         Ok(ClusterState {
             node,
             is_known,

@@ -208,7 +208,13 @@ pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap
     let mut topics: BTreeMap<(String, Uuid), TopicLogs> = BTreeMap::new();
     // A directory has only the beginning of a long name, and less of it for a higher partition.
     let mut names: BTreeMap<Uuid, String> = BTreeMap::new();
-    for broker in registered_brokers(client)? {
+    let brokers = registered_brokers(client)?;
+    if let Some(id) = brokers.iter().find(|id| !client.metadata.brokers.contains_key(id)) {
+        return Err(format!(
+            "broker {id} has no address on this tool's listener. Connect to a listener that all brokers have"
+        ));
+    }
+    for broker in brokers {
         let bytes = match ask(client, broker, STRAYS_TAG) {
             Ok(bytes) => bytes,
             Err(ClientError::Unsupported(why)) => {

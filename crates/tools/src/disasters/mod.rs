@@ -134,8 +134,8 @@ fn ask(client: &mut Client, broker: i32, tag: u32) -> Result<Vec<u8>, ClientErro
     field.ok_or_else(|| ClientError::Unsupported("it runs Apache Kafka or an older Zwirn".to_owned()))
 }
 
-/// The ids of all registered brokers, fenced or not.
+/// The ids of all registered brokers, fenced or not. Those without the client's listener come last, and a request to them fails.
 fn registered_brokers(client: &mut Client) -> Result<Vec<i32>, String> {
-    let nodes = client.describe_cluster(true).map_err(|error| error.to_string())?.nodes;
-    Ok(client.learn(&nodes))
+    let cluster = client.describe_cluster(true).map_err(|error| error.to_string())?;
+    Ok([client.learn(&cluster.nodes), cluster.unlisted.into_keys().collect()].concat())
 }

@@ -54,7 +54,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         let layout = &survey.layout;
         let has_replica =
             |id: &NodeId| layout.partitions.iter().any(|p| p.replicas.contains(id) || p.removing.contains(id));
-        if let Some(id) = drain.leaving.iter().find(|id| !layout.brokers.contains_key(id) && !has_replica(id)) {
+        let exists = |id: &NodeId| layout.brokers.contains_key(id) || survey.unlisted.contains(id) || has_replica(id);
+        if let Some(id) = drain.leaving.iter().find(|id| !exists(id)) {
             return Err(format!("There is no broker {id}. The brokers are {}.", ids(layout.brokers.keys(), ", ")));
         }
         if parsed.has("cancel") { drain.cancel(mover, survey) } else { drain.run(mover, survey) }

@@ -173,6 +173,11 @@ impl<'a, 't> Mover<'a, 't> {
         if !others.is_empty() {
             self.terminal.line(format_args!("These other moves go on: {others}."));
         }
+        for id in &survey.unlisted {
+            self.terminal.error(format_args!(
+                "Warning: broker {id} has no address on this tool's listener, so its cordon stays, and moves away from it may go on."
+            ));
+        }
         let (asks, mut warnings) = (self.asks, BTreeSet::new());
         self.warn_of_cancellations(&running(&survey), &mut warnings);
         if !self.confirm("Cancel?")? {

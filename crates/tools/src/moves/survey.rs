@@ -13,7 +13,7 @@ use protocol::wire::UnknownTags;
 
 use crate::client::consumer::TopicPartition;
 use crate::client::visibility::Visibility;
-use crate::client::{Client, ClientError, Target, Topics};
+use crate::client::{Client, ClientError, Cluster, Target, Topics};
 
 /// A broker that has just died is fenced within this time, with the default session timeout.
 const SETTLE_MAX: Duration = Duration::from_secs(20);
@@ -39,8 +39,8 @@ pub struct Survey {
     pub dirs_with_strays: Vec<(NodeId, String)>,
     /// The brokers that are not fenced and did not answer.
     silent: BTreeSet<NodeId>,
-    /// The brokers that are in sync for a partition with a leader, although the cluster does not list them.
-    unlisted: BTreeSet<NodeId>,
+    /// The brokers that run and lack the tool's listener.
+    pub unlisted: BTreeSet<NodeId>,
 }
 
 impl Survey {
@@ -75,7 +75,7 @@ impl Survey {
     pub fn refuse_hidden_parts(&self, client: &mut Client) -> Result<(), String> {
         if let Some(id) = self.unlisted.first() {
             return Err(format!(
-                "Broker {id} is in sync, and has no address on this tool's listener. Connect to a listener that all brokers have."
+                "Broker {id} has no address on this tool's listener. Connect to a listener that all brokers have."
             ));
         }
         if Visibility::may_miss_topics(client).map_err(explain)? {
@@ -134,7 +134,8 @@ impl Surveyor {
 
     pub fn survey(&mut self, client: &mut Client) -> Result<Survey, ClientError> {
         let mut survey = Survey::default();
-        let nodes = client.describe_cluster(true)?.nodes;
+        let Cluster { nodes, unlisted, .. } = client.describe_cluster(true)?;
+        survey.unlisted.extend(unlisted.into_iter().filter(|(_, is_fenced)| !is_fenced).map(|(id, _)| NodeId(id)));
         self.probe.learn(&nodes);
         for node in nodes {
             let id = NodeId(node.id);
@@ -166,6 +167,7 @@ impl Surveyor {
                 let (adding, removing) = (NodeId::from_wire(&adding), NodeId::from_wire(&removing));
                 replicas.retain(|id| !removing.contains(id));
                 let (isr, leader) = (NodeId::from_wire(&partition.isr), Some(leader).filter(|id| id.is_known()));
+                // Apache Kafka does not name the unlisted brokers.
                 if leader.is_some() || partition.error == ErrorCode::ListenerNotFound {
                     survey.unlisted.extend(isr.iter().filter(|id| !survey.layout.brokers.contains_key(id)));
                 }

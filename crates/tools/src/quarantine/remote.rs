@@ -87,20 +87,20 @@ impl Brokers {
     /// Asks every registered broker, fenced or not: an entry stays behind when its partition moves.
     pub fn list(&self, topic: Option<&str>, only: Option<i32>) -> Result<Listing, String> {
         let mut client = self.client();
-        let nodes = client.describe_cluster(true).map_err(|error| error.to_string())?.nodes;
-        let mut ids = client.learn(&nodes);
-        ids.retain(|id| only.is_none_or(|only| only == *id));
-        if let (Some(id), true) = (only, ids.is_empty()) {
-            return Err(format!("the cluster has no broker {id}"));
+        let cluster = client.describe_cluster(true).map_err(|error| error.to_string())?;
+        let mut ids = client.learn(&cluster.nodes);
+        let mut unlisted = unlisted_brokers(&mut client, &ids).map_err(|error| error.to_string())?;
+        unlisted.extend(cluster.unlisted.keys());
+        if let Some(only) = only {
+            ids.retain(|id| *id == only);
+            unlisted.retain(|id| *id == only);
+            if ids.is_empty() && unlisted.is_empty() {
+                return Err(format!("the cluster has no broker {only}"));
+            }
         }
-        let mut listing = Listing::default();
-        if only.is_none() {
-            let unlisted = unlisted_brokers(&mut client, &ids).map_err(|error| error.to_string())?;
-            listing.is_incomplete = !unlisted.is_empty();
-            listing.warnings.extend(unlisted.iter().map(|id| {
-                format!("Broker {id} has replicas and no address on this tool's listener, so its entries are missing.")
-            }));
-        }
+        let warning = |id| format!("Broker {id} has no address on this tool's listener, so its entries are missing.");
+        let warnings = unlisted.iter().map(warning).collect();
+        let mut listing = Listing { is_incomplete: !unlisted.is_empty(), warnings, ..Listing::default() };
         for ids in ids.chunks(PARALLEL_BROKERS) {
             let ledgers: Vec<_> = std::thread::scope(|scope| {
                 let clients = ids.iter().map(|id| (*id, client.with_short_timeouts()));
@@ -146,7 +146,8 @@ impl Brokers {
     }
 }
 
-/// Returns the brokers that the cluster does not list although they are in an ISR. They lack the client's listener.
+/// Returns the brokers that the cluster does not list although they are in an ISR. They lack the client's listener, which
+/// Apache Kafka does not report.
 fn unlisted_brokers(client: &mut Client, listed: &[i32]) -> Result<BTreeSet<i32>, ClientError> {
     client.topic_names()?;
     let partitions = client.metadata.topics.values().flat_map(|topic| topic.partitions.values());

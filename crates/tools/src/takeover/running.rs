@@ -48,7 +48,9 @@ pub struct BrokerFacts {
 pub fn ask(client: &mut Client) -> Result<Facts, ClientError> {
     let cluster = client.describe_cluster(true)?;
     let quorum = client.describe_quorum()?;
-    let mut unanswered = Vec::new();
+    let unlisted =
+        cluster.unlisted.keys().next().map(|id| format!("broker {id} has no address on this tool's listener"));
+    let mut unanswered = Vec::from_iter(unlisted.map(|why| ("brokers", why)));
     let mut brokers = BTreeMap::new();
     for node in cluster.nodes.iter().filter(|node| !node.fenced) {
         let features = client.describe_features(Some(node.id))?;

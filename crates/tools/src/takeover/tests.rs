@@ -41,7 +41,12 @@ fn facts() -> Facts {
         last_known_elr: None,
     };
     let mut facts = Facts {
-        cluster: Cluster { id: "c".into(), controller: 1, nodes: vec![node(1), node(2), node(3)] },
+        cluster: Cluster {
+            id: "c".into(),
+            controller: 1,
+            nodes: vec![node(1), node(2), node(3)],
+            unlisted: Default::default(),
+        },
         quorum: Quorum {
             leader: 2,
             leader_epoch: 1,
