@@ -120,7 +120,9 @@ pub fn describe(session: &mut Session, request: &Request) -> Result<Value> {
     let flags = if request.text("topic").is_some() { WITH_TOPICS | WITH_TIERED } else { WITH_TOPICS };
     let mut reports = Survey::with(session, flags)?.reports;
     reports.retain(|_, report| report.traffic.is_some());
-    let missing: Vec<&i32> = session.client.metadata.brokers.keys().filter(|id| !reports.contains_key(id)).collect();
+    let unlisted = session.client.describe_cluster(false)?.unlisted;
+    let brokers = session.client.metadata.brokers.keys().chain(unlisted.keys());
+    let missing: Vec<&i32> = brokers.filter(|id| !reports.contains_key(id)).collect();
     let (node, part, name) =
         (request.number::<i32>("node"), request.text("q").unwrap_or_default(), request.text("topic"));
     let mut topics: BTreeMap<&str, (i64, Rates)> = BTreeMap::new();

@@ -39,7 +39,8 @@ fn fetch(session: &mut Session, nodes: &[i32]) -> Result<(BTreeMap<String, Mirro
     if answers.is_empty() {
         return Err("no broker reports its mirrors".to_owned().into());
     }
-    let brokers = session.client.metadata.brokers.keys();
+    let unlisted = session.client.describe_cluster(false)?.unlisted;
+    let brokers = session.client.metadata.brokers.keys().chain(unlisted.keys());
     let missing = brokers.clone().copied().filter(|id| !answers.contains_key(id)).collect();
     Ok((Report::merge(brokers.map(|id| answers.remove(id)?.1)).unwrap_or_default().mirrors, missing))
 }

@@ -381,8 +381,9 @@ impl Client {
     pub fn connection(&mut self, id: i32) -> Result<&mut Connection, ClientError> {
         if self.connections.get(&id).is_none_or(Connection::is_over) {
             self.connections.remove(&id);
-            let address =
-                self.address(id).ok_or_else(|| ClientError::Network(format!("broker {id} is not in the cluster")))?;
+            let address = self.address(id).ok_or_else(|| {
+                ClientError::Network(format!("broker {id} is not in the cluster, or lacks this listener"))
+            })?;
             let mut connection = self.open(id, &address).map_err(|error| {
                 if error.code() != Some(ErrorCode::RebootstrapRequired) {
                     return error;

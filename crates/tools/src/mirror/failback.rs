@@ -16,7 +16,6 @@ use super::wait::Interrupt;
 use super::{Cluster, Scope, is_copy, require_final, require_own_fences, require_visible, settings, settings_of};
 use crate::argparse::Parsed;
 use crate::client::Topic;
-use crate::client::groups::OFFSETS_TOPIC;
 use crate::invocation::shell_option;
 use crate::moves::counted;
 use crate::terminal::Terminal;
@@ -244,10 +243,6 @@ fn stop_writes(
         interrupt.poll(timeout, || {
             let report = old.report()?;
             pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))?;
-            // No broker lists the groups of an offline partition.
-            if old.topics()?.get(OFFSETS_TOPIC).is_some_and(|topic| topic.partitions.values().any(|p| p.leader < 0)) {
-                return Err(format!("a partition of {OFFSETS_TOPIC} has no leader"));
-            }
             require_stable(old, pending, None)?;
             require_lowerable(&mut old.client, limits)
         })

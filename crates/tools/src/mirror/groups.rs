@@ -8,7 +8,7 @@ use metadata::mirror::settings::Selection;
 use super::Cluster;
 use super::output::{grouped, listed, warn};
 use crate::client::consumer::{LATEST, TopicPartition};
-use crate::client::groups::{Committer, GroupListing, OFFSETS_TOPIC};
+use crate::client::groups::{Committer, CoordinatorKind, GroupListing, OFFSETS_TOPIC};
 use crate::client::{Client, ClientError};
 use crate::terminal::Terminal;
 
@@ -25,6 +25,20 @@ fn has_members(group: &GroupListing) -> bool {
     !["empty", "dead"].contains(&group.state.to_lowercase().as_str())
 }
 
+/// Fails if a coordinator may be offline, because no broker lists its groups.
+pub fn require_coordinators(client: &mut Client) -> Result<(), String> {
+    match client.may_have_offline_coordinators(CoordinatorKind::Group) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(format!("a partition of {OFFSETS_TOPIC} may have no leader on this listener")),
+        Err(error) => Err(format!("the group coordinators cannot be checked: {error}")),
+    }
+}
+
+fn list_all_groups(client: &mut Client) -> Result<Vec<GroupListing>, String> {
+    let groups = client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+    require_coordinators(client).map(|()| groups)
+}
+
 /// The committed offsets of a cluster's groups.
 pub struct GroupOffsets(Vec<(GroupListing, Offsets)>);
 
@@ -32,6 +46,9 @@ impl GroupOffsets {
     pub fn read(client: &mut Client, terminal: &mut Terminal<'_>) -> GroupOffsets {
         let groups = client.list_groups(&[], &[]);
         let groups = groups.map_err(|error| warn(terminal, format_args!("the groups were not checked: {error}")));
+        if let Some(why) = groups.is_ok().then(|| require_coordinators(client).err()).flatten() {
+            warn(terminal, format_args!("some groups were not checked, because {why}"));
+        }
         let (groups, mut found, mut failures) = (groups.unwrap_or_default(), Vec::new(), Vec::new());
         for (result, group) in ask_each(client, &groups, offsets_of).into_iter().zip(groups) {
             match result {
@@ -78,7 +95,7 @@ impl GroupOffsets {
 /// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps
 /// dead members for their session timeout.
 pub fn require_lowerable(client: &mut Client, limits: &Offsets) -> Result<(), String> {
-    let mut groups = client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+    let mut groups = list_all_groups(client)?;
     groups.retain(|group| has_members(group) && !limits.is_empty());
     let results = ask_each(client, &groups, |client, group| {
         let mut keys = Vec::from_iter(offsets_of(client, group)?.into_keys());
@@ -113,8 +130,7 @@ pub fn require_stable(
     if selection.as_ref().is_some_and(Selection::is_empty) || keys.is_empty() || has_stable_offsets_topic(cluster)? {
         return Ok(());
     }
-    let mut groups =
-        cluster.client.list_groups(&[], &[]).map_err(|error| format!("the groups cannot be listed: {error}"))?;
+    let mut groups = list_all_groups(&mut cluster.client)?;
     groups.retain(|group| {
         !is_share(group) && selection.as_ref().is_none_or(|selection| selection.contains(&group.group_id) != Ok(false))
     });

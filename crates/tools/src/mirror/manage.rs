@@ -5,7 +5,7 @@ use std::time::Duration;
 use metadata::mirror::settings::*;
 use metadata::mirror::{Action, MirrorReport, PartitionState, Query, TopicState};
 
-use super::groups::{GroupOffsets, Offsets};
+use super::groups::{GroupOffsets, Offsets, require_coordinators};
 use super::output::{grouped, listed, print_problems, warn};
 use super::settings::{self, Values};
 use super::wait::{Interrupt, poll};
@@ -170,6 +170,8 @@ pub fn recover(
     let cuts =
         Offsets::from_iter(failed.iter().filter_map(|(name, n, p)| Some((((*name).to_owned(), *n), p.diverges_at?.0))));
     if !cuts.is_empty() {
+        require_coordinators(&mut cluster.client)
+            .map_err(|why| format!("some groups could skip records, because {why}. Nothing has changed"))?;
         GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, true, terminal);
     }
     cluster.query(Query { recovers, refreshes: true, ..Query::default() })?;

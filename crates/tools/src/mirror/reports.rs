@@ -35,14 +35,16 @@ impl ReportReader {
 
     pub fn fetch(&mut self, client: &mut Client, query: &Query) -> Result<Option<Report>, String> {
         client.refresh("metadata", Topics::None, false).map_err(|error| error.to_string())?;
+        let unlisted = client.describe_cluster(false).map_err(|error| error.to_string())?.unlisted;
         let brokers = &client.metadata.brokers;
         self.clients.retain(|id, own| own.metadata.brokers.get(id).is_some_and(|old| Some(old) == brokers.get(id)));
         for id in brokers.keys() {
             let own = self.clients.entry(*id).or_insert_with(|| client.with_short_timeouts());
             own.metadata.cluster_id.clone_from(&client.metadata.cluster_id);
         }
-        self.failures.clear();
-        let mut answers = Vec::new();
+        let lacks_address = || ClientError::Network("it has no address on this tool's listener".to_owned());
+        self.failures = unlisted.keys().map(|id| (*id, lacks_address())).collect();
+        let mut answers = Vec::from_iter(unlisted.keys().map(|_| None));
         for clients in Vec::from_iter(&mut self.clients).chunks_mut(PARALLEL_BROKERS) {
             std::thread::scope(|scope| {
                 let threads = clients.iter_mut().map(|(id, own)| (**id, scope.spawn(|| ask(own, **id, query))));

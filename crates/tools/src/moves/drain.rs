@@ -166,6 +166,7 @@ impl Drain {
         let registered = self.leaving.iter().filter(|id| survey.layout.brokers.contains_key(id));
         let (alive, down): (Vec<NodeId>, Vec<NodeId>) = registered.partition(|id| survey.layout.is_alive(**id));
         let zwirn_brokers = survey.zwirn_brokers.clone();
+        let unlisted = self.leaving.intersection(&survey.unlisted).next().copied();
         if !alive.is_empty() {
             mover.terminal.line(format_args!("This also lifts a drain's cordon from broker {}.", ids(&alive, ", ")));
         }
@@ -182,6 +183,11 @@ impl Drain {
                     .map_err(explain)?
                     .into_iter()
                     .for_each(|line| mover.terminal.line(line));
+            }
+            if let Some(id) = unlisted {
+                return Err(format!(
+                    "Broker {id} has no address on this tool's listener, so it keeps its cordon if it has one."
+                ));
             }
         }
         Ok(())

@@ -173,9 +173,9 @@ impl<'a, 't> Mover<'a, 't> {
         if !others.is_empty() {
             self.terminal.line(format_args!("These other moves go on: {others}."));
         }
-        for id in &survey.unlisted {
+        for id in survey.unlisted.iter().filter(|_| jobs.contains(&Job::Rebalance)) {
             self.terminal.error(format_args!(
-                "Warning: broker {id} has no address on this tool's listener, so its cordon stays, and moves away from it may go on."
+                "Warning: broker {id} has no address on this tool's listener, so moves away from it may go on."
             ));
         }
         let (asks, mut warnings) = (self.asks, BTreeSet::new());

@@ -68,11 +68,12 @@ pub fn prepare(
     parsed: &Parsed,
     terminal: &mut Terminal<'_>,
 ) -> Result<(), String> {
-    let brokers = client.describe_cluster(true).map_err(|error| error.to_string())?.nodes;
+    let cluster = client.describe_cluster(true).map_err(|error| error.to_string())?;
+    let fences = Vec::from_iter(cluster.nodes.iter().map(|node| node.fenced).chain(cluster.unlisted.into_values()));
     let (partitions, of_source) = source.unwrap_or((1, 1));
     let existing = shape(client, target).map(|(_, replicas)| replicas);
-    let live = brokers.iter().filter(|broker| !broker.fenced).count();
-    let least = if brokers.len() > 1 && !parsed.has("allow-one-replica") { 2 } else { 1 };
+    let live = fences.iter().filter(|is_fenced| !**is_fenced).count();
+    let least = if fences.len() > 1 && !parsed.has("allow-one-replica") { 2 } else { 1 };
     let is_dry_run = parsed.has("dry-run");
     let replicas = match existing {
         Some(replicas) => Some(replicas).filter(|replicas| *replicas >= least),
