@@ -89,6 +89,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story mirror-drill", true, mirror::drill::story),
     ("story mirror-guards", true, mirror::guards::story),
     ("story mirror-kafka", true, mirror::kafka::story),
+    ("story mirror-recovery", false, mirror::recovery::story),
     ("story mirror-zookeeper", true, mirror::zookeeper::story),
     ("story monitoring", false, monitoring::story),
     ("story kubernetes", false, kubernetes::story),

@@ -131,14 +131,3 @@ fn wait_for_revocation(cluster: &Endpoint<'_>, user: &str) -> Result<(), String>
         expect(!list.contains(&format!("User:{user},")), || list)
     })
 }
-
-impl Endpoint<'_> {
-    /// A busy machine may give another reason first.
-    fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), String> {
-        eventually(line, || {
-            let output = self.try_run(line)?.code_is(1)?;
-            let is_expected = output.stderr.contains(reason) && output.stderr.contains("Nothing has changed");
-            expect(is_expected, || output.complaint(reason))
-        })
-    }
-}

@@ -3,6 +3,7 @@
 pub mod drill;
 pub mod guards;
 pub mod kafka;
+pub mod recovery;
 pub mod zookeeper;
 
 use std::fs;
@@ -102,6 +103,15 @@ impl<'a> Endpoint<'a> {
 
     fn wait_for(&self, line: &str, text: &str) -> Result<(), String> {
         eventually(line, || self.run(line)?.has(text))
+    }
+
+    /// A busy machine may give another reason first.
+    fn expect_refusal(&self, line: &str, reason: &str) -> Result<(), String> {
+        eventually(line, || {
+            let output = self.try_run(line)?.code_is(1)?;
+            let is_expected = output.stderr.contains(reason) && output.stderr.contains("Nothing has changed");
+            expect(is_expected, || output.complaint(reason))
+        })
     }
 
     fn create_topic(&self, name: &str) -> Result<(), String> {

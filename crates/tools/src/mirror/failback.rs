@@ -9,7 +9,7 @@ use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState
 use protocol::{LeaderEpoch, Offset};
 
 use super::failover::{cuts, require_stopped};
-use super::groups::{GroupOffsets, Offsets, require_lowerable, require_stable};
+use super::groups::{GroupOffsets, Offsets, require_coordinators, require_stable};
 use super::output::{grouped, listed, warn};
 use super::reverse::{Reversal, await_mirroring, check_grants};
 use super::wait::Interrupt;
@@ -62,8 +62,9 @@ pub fn run(
     check_retention(old, &mut new, &pending, &reverse_settings)?;
     check_grants(old, &mut new, &reverse_settings).map_err(|why| format!("{why}. Nothing has changed"))?;
     let limits = cuts(&pending).map(|(name, number, cut)| ((name.clone(), number), cut.offset.0)).collect();
-    stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
-    GroupOffsets::read(&mut old.client, terminal).lower(&mut old.client, &limits, true, terminal);
+    let groups = stop_writes(old, &pending, &limits, &reversal, timeout, terminal)?;
+    let lowered = groups.lower(&mut old.client, &limits, true, terminal);
+    lowered.map_err(|why| format!("{why}. The topics are read-only here. Run the command again to finish"))?;
     let result = reversal.apply(old, &forward).and_then(|()| await_mirroring(old, &forward, timeout));
     let options = replay_options(parsed, &reversal.given[BOOTSTRAP_SERVERS]);
     if let Err(why) = result {
@@ -227,7 +228,7 @@ fn warn_of_starts(old: &MirrorReport, new: &MirrorReport, terminal: &mut Termina
     }
 }
 
-/// The quarantine must get the marker of each transaction, or a replay could not tell its outcome.
+/// The quarantine must get the marker of each transaction, or a replay could not tell its outcome. Returns the groups' final offsets.
 fn stop_writes(
     old: &mut Cluster,
     pending: &MirrorReport,
@@ -235,7 +236,7 @@ fn stop_writes(
     Reversal { given, existing: before, .. }: &Reversal,
     timeout: Duration,
     terminal: &mut Terminal<'_>,
-) -> Result<(), String> {
+) -> Result<GroupOffsets, String> {
     let open = pending.topics.iter().filter(|(name, _)| !before.topics.get(*name).is_some_and(|own| own.is_fenced));
     let ids = BTreeSet::from_iter(open.map(|(_, topic)| topic.source_id));
     let interrupt = Interrupt::on_signals();
@@ -243,8 +244,10 @@ fn stop_writes(
         interrupt.poll(timeout, || {
             let report = old.report()?;
             pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))?;
+            // The later checks would wait for an offline coordinator until they time out.
+            require_coordinators(&mut old.client)?;
             require_stable(old, pending, None)?;
-            require_lowerable(&mut old.client, limits)
+            GroupOffsets::read_for_truncation(&mut old.client, limits)
         })
     };
     old.send(Action::Fence(ids.iter().map(|id| (*id, given[SOURCE_CLUSTER_ID].clone())).collect()))?;

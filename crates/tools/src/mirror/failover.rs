@@ -20,7 +20,7 @@ pub fn run(cluster: &mut Cluster, scope: &Scope, timeout: Duration, terminal: &m
     let known =
         mirror.partitions().filter(|(name, _, p)| is_copy(&mirror.topics[*name]) && p.state != PartitionState::Unknown);
     let ends = known.map(|(name, number, p)| ((name.to_owned(), number), p.high_watermark.0)).collect();
-    groups.lower(&mut cluster.client, &ends, false, terminal);
+    groups.lower(&mut cluster.client, &ends, false, terminal).unwrap_or_else(|why| warn(terminal, why));
     cluster.send(Action::Stop(scope.ids(&mirror)))?;
     let result = await_stop(cluster, scope, &mirror, timeout);
     let stopped = result.clone().or_else(|_| cluster.mirror().map(|mirror| scope.narrow(mirror)))?;

@@ -43,21 +43,36 @@ fn list_all_groups(client: &mut Client) -> Result<Vec<GroupListing>, String> {
 pub struct GroupOffsets(Vec<(GroupListing, Offsets)>);
 
 impl GroupOffsets {
+    /// Warns of the groups that it cannot read.
     pub fn read(client: &mut Client, terminal: &mut Terminal<'_>) -> GroupOffsets {
-        let groups = client.list_groups(&[], &[]);
-        let groups = groups.map_err(|error| warn(terminal, format_args!("the groups were not checked: {error}")));
-        if let Some(why) = groups.is_ok().then(|| require_coordinators(client).err()).flatten() {
-            warn(terminal, format_args!("some groups were not checked, because {why}"));
-        }
-        let (groups, mut found, mut failures) = (groups.unwrap_or_default(), Vec::new(), Vec::new());
+        let (offsets, gaps) = GroupOffsets::read_available(client);
+        gaps.iter().for_each(|gap| warn(terminal, gap));
+        offsets
+    }
+
+    /// Fails unless all groups are known and can be lowered to `limits`, because a truncation there makes the others skip records.
+    pub fn read_for_truncation(client: &mut Client, limits: &Offsets) -> Result<GroupOffsets, String> {
+        require_lowerable(client, limits)?;
+        let (offsets, gaps) = GroupOffsets::read_available(client);
+        gaps.into_iter().next().map_or(Ok(offsets), Err)
+    }
+
+    /// Also returns a sentence for each cause of missing groups.
+    fn read_available(client: &mut Client) -> (GroupOffsets, Vec<String>) {
+        let groups = match client.list_groups(&[], &[]) {
+            Ok(groups) => groups,
+            Err(error) => return (GroupOffsets(Vec::new()), vec![format!("the groups were not checked: {error}")]),
+        };
+        let unlisted = require_coordinators(client).err().map(|why| format!("some groups were not checked: {why}"));
+        let (mut found, mut failures) = (Vec::new(), Vec::new());
         for (result, group) in ask_each(client, &groups, offsets_of).into_iter().zip(groups) {
             match result {
                 Ok(offsets) => found.push((group, offsets)),
                 Err(error) => failures.push((group.group_id, error.to_string())),
             }
         }
-        grouped(failures).iter().for_each(|line| warn(terminal, format_args!("these groups were not checked: {line}")));
-        GroupOffsets(found)
+        let unread = grouped(failures).into_iter().map(|line| format!("these groups were not checked: {line}"));
+        (GroupOffsets(found), unlisted.into_iter().chain(unread).collect())
     }
 
     /// Returns the groups that have members, and offsets in a mirror's topics.
@@ -68,8 +83,14 @@ impl GroupOffsets {
     }
 
     /// Lowers the offsets that lie above `limits`. If the logs are about to be truncated there, it resets every share partition, because
-    /// that may have acknowledged records beyond its start offset.
-    pub fn lower(self, client: &mut Client, limits: &Offsets, truncates: bool, terminal: &mut Terminal<'_>) {
+    /// that may have acknowledged records beyond its start offset. An error names the groups that keep their offsets.
+    pub fn lower(
+        self,
+        client: &mut Client,
+        limits: &Offsets,
+        truncates: bool,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), String> {
         let (mut lowered, mut failures) = (Vec::new(), Vec::new());
         for (group, offsets) in self.0 {
             let resets = truncates && is_share(&group);
@@ -86,15 +107,16 @@ impl GroupOffsets {
         if !lowered.is_empty() {
             terminal.row(format_args!("These groups no longer have progress beyond the cut: {}.", listed(lowered)));
         }
-        for line in grouped(failures) {
-            warn(terminal, format_args!("these groups may have read beyond the cut, and can skip records: {line}"));
+        match grouped(failures).join("; ") {
+            lines if lines.is_empty() => Ok(()),
+            lines => Err(format!("these groups may have read beyond the cut, and can skip records: {lines}")),
         }
     }
 }
 
 /// Fails while a group that reads these partitions has members, because its offsets cannot be lowered then. A restarted cluster keeps
 /// dead members for their session timeout.
-pub fn require_lowerable(client: &mut Client, limits: &Offsets) -> Result<(), String> {
+fn require_lowerable(client: &mut Client, limits: &Offsets) -> Result<(), String> {
     let mut groups = list_all_groups(client)?;
     groups.retain(|group| has_members(group) && !limits.is_empty());
     let results = ask_each(client, &groups, |client, group| {

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use metadata::mirror::settings::*;
-use metadata::mirror::{Action, MirrorReport, PartitionState, Query, TopicState};
+use metadata::mirror::{Action, MirrorReport, PartitionState, TopicState};
 
-use super::groups::{GroupOffsets, Offsets, require_coordinators};
-use super::output::{grouped, listed, print_problems, warn};
+use super::output::{listed, print_problems, warn};
 use super::settings::{self, Values};
 use super::wait::{Interrupt, poll};
 use super::{Cluster, Scope, is_copy};
@@ -153,55 +152,4 @@ pub fn unfence(cluster: &mut Cluster, scope: &Scope, terminal: &mut Terminal<'_>
         format_args!("the cluster {destination} may have taken over already, so keep the clients away from it"),
     );
     cluster.await_metadata()
-}
-
-pub fn recover(
-    cluster: &mut Cluster,
-    scope: &Scope,
-    timeout: Duration,
-    terminal: &mut Terminal<'_>,
-) -> Result<(), String> {
-    let before = scope.select(cluster.mirror()?)?;
-    let failed = Vec::from_iter(before.partitions().filter(|(.., p)| p.is_recoverable));
-    let problems = failed.iter().map(|(name, n, p)| (format!("{name}-{n}"), p.problem.clone().unwrap_or_default()));
-    grouped(problems).iter().for_each(|line| terminal.row(format_args!("Recovering {line}")));
-    let mut recovers = Vec::from_iter(failed.iter().map(|(name, ..)| before.topics[*name].id));
-    recovers.dedup();
-    let cuts =
-        Offsets::from_iter(failed.iter().filter_map(|(name, n, p)| Some((((*name).to_owned(), *n), p.diverges_at?.0))));
-    if !cuts.is_empty() {
-        require_coordinators(&mut cluster.client)
-            .map_err(|why| format!("some groups could skip records, because {why}. Nothing has changed"))?;
-        GroupOffsets::read(&mut cluster.client, terminal).lower(&mut cluster.client, &cuts, true, terminal);
-    }
-    cluster.query(Query { recovers, refreshes: true, ..Query::default() })?;
-    let (after, recovered) = poll(timeout, || {
-        let now = scope.narrow(cluster.mirror()?);
-        let mut recovered = failed.len();
-        for (name, number, earlier) in &failed {
-            let partition = now.topics.get(*name).and_then(|topic| topic.partitions.get(number));
-            // Another fault needs another consent.
-            if partition.is_some_and(|p| {
-                p.state == PartitionState::Failed && p.diverges_at.is_some() != earlier.diverges_at.is_some()
-            }) {
-                recovered -= 1;
-            } else if let Some(p) = partition.filter(|p| p.state != PartitionState::Mirroring) {
-                let why = p.problem.as_deref().unwrap_or(p.state.name());
-                return Err(format!("{name}-{number} has not recovered in time: {why}"));
-            }
-        }
-        Ok((now, recovered))
-    })?;
-    match recovered {
-        0 if failed.is_empty() => terminal.row("No partition waits for a recovery."),
-        count => terminal.row(format_args!(
-            "Recovered {}. `zwirn quarantine list` shows any records that left the logs.",
-            counted(count, "partition")
-        )),
-    }
-    print_problems(&cluster.name, &after, terminal);
-    match after.partitions().filter(|(.., p)| p.state == PartitionState::Failed).count() {
-        0 => Ok(()),
-        count => Err(format!("another remedy is needed for {}", counted(count, "partition"))),
-    }
 }

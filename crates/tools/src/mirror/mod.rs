@@ -7,6 +7,7 @@ mod groups;
 mod manage;
 mod options;
 mod output;
+mod recover;
 mod reports;
 mod reverse;
 mod settings;
@@ -57,7 +58,7 @@ fn run(parsed: &Parsed, is_flag_form: bool, terminal: &mut Terminal<'_>) -> Resu
         "alter" | "start" => manage::alter(cluster, parsed, terminal),
         "pause" => manage::set_state(cluster, scope, TopicState::Paused, terminal),
         "resume" => manage::set_state(cluster, scope, TopicState::Mirroring, terminal),
-        "recover" => manage::recover(cluster, scope, timeout, terminal),
+        "recover" => recover::run(cluster, scope, timeout, terminal),
         "failover" => failover::run(cluster, scope, timeout, terminal),
         "switchover" => switchover::run(cluster, parsed, scope, timeout, terminal),
         "unfence" => manage::unfence(cluster, scope, terminal),
