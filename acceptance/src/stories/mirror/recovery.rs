@@ -55,7 +55,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     b.expect_refusal("mirror recover dr", "may have no leader")?;
     destination.start_node(1)?;
 
-    eventually("the recovery", || b.run("mirror recover dr")?.has("from offset 2 on"))?;
+    eventually("the recovery", || b.run("mirror recover dr")?.has("from offset 2 on")?.has("from offset 1 on"))?;
     wait_for_end(3)?;
     b.run("lag local")?.has("is 2.")?;
     source.done();

@@ -495,8 +495,10 @@ impl PartitionCopy {
         let (topic, number, now) = (&partition.topic, self.key.partition, world.now);
         let consent = self.consent.as_ref().filter(|(_, until_ms)| now.mono_ms < *until_ms);
         let is_agreed = consent.is_some_and(|(agreed, _)| match (agreed, &fault) {
-            // A log that lacks the source's epoch gets to the divergence in several steps.
-            (Fault::Diverged(_), Fault::Diverged(_)) => partition.state().isr.len() == partition.state().replicas.len(),
+            // The groups' offsets were lowered only to the agreed cut, so a deeper one needs another consent.
+            (Fault::Diverged(agreed), Fault::Diverged(cut)) => {
+                cut >= agreed && partition.state().isr.len() == partition.state().replicas.len()
+            }
             (agreed, fault) => std::mem::discriminant(agreed) == std::mem::discriminant(fault),
         });
         if let Some(truncation) = self.remedy(&fault, is_agreed, partition.log(), world) {

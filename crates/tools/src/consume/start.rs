@@ -42,7 +42,11 @@ fn parse_time(text: &str, now_ms: i64) -> Option<i64> {
     // `parse_moment` needs every field down to the milliseconds.
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
     let (clock, zone) = time.split_at(time.find(['Z', '+', '-']).unwrap_or(time.len()));
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, ""));
+    let (clock, fraction) = clock.trim_end().split_once('.').unwrap_or((clock, ""));
+    // Only three digits are passed on, so the name of a zone behind them would be lost.
+    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
     let seconds = if clock.matches(':').count() == 1 { ":00" } else { "" };
     parse_moment(&format!("{date}T{clock}{seconds}.{fraction:0<3.3}{zone}")).ok().map(|ms| ms.max(0))
 }
@@ -80,8 +84,9 @@ mod tests {
         assert_eq!(parse_time("2026-11-23T05:02:00.5", 0), Some(MINUTE + 500));
         assert_eq!(parse_time("1970-01-02", 0), Some(86_400_000));
         assert_eq!(
-            ["15", "1795410120", "m", "-5m", "1w", "2026-13-01", ""].map(|text| parse_time(text, MINUTE)),
-            [None; 7]
+            ["15", "1795410120", "m", "-5m", "1w", "2026-13-01", "", "2026-11-23T05:02:00.000 CET"]
+                .map(|text| parse_time(text, MINUTE)),
+            [None; 8]
         );
     }
 

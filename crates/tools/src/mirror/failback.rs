@@ -9,7 +9,7 @@ use metadata::mirror::{Action, Cut, MirrorReport, MirrorSettings, PartitionState
 use protocol::{LeaderEpoch, Offset};
 
 use super::failover::{cuts, require_stopped};
-use super::groups::{GroupOffsets, Offsets, require_coordinators, require_stable};
+use super::groups::{GroupOffsets, Offsets};
 use super::output::{grouped, listed, warn};
 use super::reverse::{Reversal, await_mirroring, check_grants};
 use super::wait::Interrupt;
@@ -244,10 +244,7 @@ fn stop_writes(
         interrupt.poll(timeout, || {
             let report = old.report()?;
             pending.topics.keys().try_for_each(|name| require_final(name, &report).map(drop))?;
-            // The later checks would wait for an offline coordinator until they time out.
-            require_coordinators(&mut old.client)?;
-            require_stable(old, pending, None)?;
-            GroupOffsets::read_for_truncation(&mut old.client, limits)
+            GroupOffsets::read_for_truncation(old, pending, limits)
         })
     };
     old.send(Action::Fence(ids.iter().map(|id| (*id, given[SOURCE_CLUSTER_ID].clone())).collect()))?;

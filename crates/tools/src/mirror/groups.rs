@@ -26,7 +26,7 @@ fn has_members(group: &GroupListing) -> bool {
 }
 
 /// Fails if a coordinator may be offline, because no broker lists its groups.
-pub fn require_coordinators(client: &mut Client) -> Result<(), String> {
+fn require_coordinators(client: &mut Client) -> Result<(), String> {
     match client.may_have_offline_coordinators(CoordinatorKind::Group) {
         Ok(false) => Ok(()),
         Ok(true) => Err(format!("a partition of {OFFSETS_TOPIC} may have no leader on this listener")),
@@ -51,9 +51,16 @@ impl GroupOffsets {
     }
 
     /// Fails unless all groups are known and can be lowered to `limits`, because a truncation there makes the others skip records.
-    pub fn read_for_truncation(client: &mut Client, limits: &Offsets) -> Result<GroupOffsets, String> {
-        require_lowerable(client, limits)?;
-        let (offsets, gaps) = GroupOffsets::read_available(client);
+    pub fn read_for_truncation(
+        cluster: &mut Cluster,
+        mirror: &MirrorReport,
+        limits: &Offsets,
+    ) -> Result<GroupOffsets, String> {
+        // The later checks would wait for an offline coordinator until they time out.
+        require_coordinators(&mut cluster.client)?;
+        require_stable(cluster, mirror, None)?;
+        require_lowerable(&mut cluster.client, limits)?;
+        let (offsets, gaps) = GroupOffsets::read_available(&mut cluster.client);
         gaps.into_iter().next().map_or(Ok(offsets), Err)
     }
 
