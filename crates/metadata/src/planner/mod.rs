@@ -188,12 +188,8 @@ impl<'a> Planner<'a> {
         self.rooms.get(&broker).is_some_and(|room| room.fits(bytes) || self.has_copy(index, broker))
     }
 
-    fn spread(&self, replicas: impl IntoIterator<Item = NodeId>) -> RackSpread {
-        RackSpread::of(replicas.into_iter().map(|id| self.layout.brokers.get(&id)?.rack.as_deref()).collect())
-    }
-
     fn spread_after(&self, index: usize, from: NodeId, to: NodeId) -> RackSpread {
-        self.spread(self.replicas[index].iter().map(|id| if *id == from { to } else { *id }))
+        self.layout.spread(self.replicas[index].iter().map(|id| if *id == from { to } else { *id }))
     }
 
     /// The new replica takes the old one's position, and with it the role of preferred leader.

@@ -39,7 +39,7 @@ impl Planner<'_> {
     /// Moves a replica out of a rack that has more than its share, and returns whether that was possible.
     fn improve_racks(&mut self, index: usize) -> bool {
         let replicas = &self.replicas[index];
-        let before = self.spread(replicas.iter().copied());
+        let before = self.layout.spread(replicas.iter().copied());
         let has_rack = |id: &&NodeId| self.layout.brokers[id].rack.is_some();
         if before.0.first() == Some(&1) || !self.rooms.keys().any(|id| has_rack(&id)) {
             return false;
@@ -96,7 +96,8 @@ impl Planner<'_> {
         let is_same_rack = self.layout.brokers[&from].rack == self.layout.brokers[&to].rack;
         let is_useful = |index: &usize| {
             let keeps_racks = || {
-                self.spread_after(*index, from, to).is_as_safe_as(&self.spread(self.replicas[*index].iter().copied()))
+                self.spread_after(*index, from, to)
+                    .is_as_safe_as(&self.layout.spread(self.replicas[*index].iter().copied()))
             };
             // A heavier replica would mostly move the imbalance to the other broker.
             self.weight(*index) <= gap / 4 * 3 && self.may_receive(*index, to) && (is_same_rack || keeps_racks())

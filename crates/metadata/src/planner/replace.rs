@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::NodeId;
 
-use super::{Layout, Obstacle, Plan, Planner, RackSpread};
+use super::{Layout, Obstacle, PartitionState, Plan, Planner, RackSpread};
 
 /// The replicas that a plan replaces.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +27,22 @@ impl Departures {
 }
 
 impl Layout {
+    /// Whether the loss of racks costs the partition no more replicas on the brokers `to` than now, whether or not dead ones count.
+    pub fn keeps_spread(&self, partition: &PartitionState, to: &[NodeId]) -> bool {
+        let before = self.spreads(partition, &partition.replicas);
+        self.spreads(partition, to).iter().zip(&before).all(|(after, before)| after.is_as_safe_as(before))
+    }
+
+    /// Returns the spread of all replicas, and that of the live ones.
+    fn spreads(&self, partition: &PartitionState, replicas: &[NodeId]) -> [RackSpread; 2] {
+        let is_live = |id: &NodeId| self.is_alive(*id) && !partition.offline.contains(id);
+        [self.spread(replicas.iter().copied()), self.spread(replicas.iter().copied().filter(is_live))]
+    }
+
+    pub(super) fn spread(&self, replicas: impl IntoIterator<Item = NodeId>) -> RackSpread {
+        RackSpread::of(replicas.into_iter().map(|id| self.brokers.get(&id)?.rack.as_deref()).collect())
+    }
+
     /// Plans to move all replicas off the `leaving` brokers. The partitions that move also replace their offline replicas, if they can.
     pub fn drain(&self, leaving: &BTreeSet<NodeId>, keeps_racks: bool) -> Plan {
         self.replace(
@@ -81,11 +97,7 @@ impl Planner<'_> {
         } else if let Some(id) = kept.iter().find(|id| !layout.brokers.contains_key(id)) {
             return Err(Obstacle::Unregistered(*id));
         }
-        let before = self.spreads(index, &partition.replicas);
-        let is_safe = |all: &Vec<NodeId>| {
-            ignores_racks
-                || self.spreads(index, all).iter().zip(&before).all(|(after, before)| after.is_as_safe_as(before))
-        };
+        let is_safe = |all: &Vec<NodeId>| ignores_racks || layout.keeps_spread(partition, all);
         let safe = |needs_room| {
             [false, true]
                 .into_iter()
@@ -98,12 +110,6 @@ impl Planner<'_> {
             None => return Err(Obstacle::NoBroker),
         }
         Ok(())
-    }
-
-    /// Returns the spread of all replicas, and that of the live ones.
-    fn spreads(&self, index: usize, replicas: &[NodeId]) -> [RackSpread; 2] {
-        let is_live = |id: &NodeId| self.layout.is_alive(*id) && !self.layout.partitions[index].offline.contains(id);
-        [self.spread(replicas.iter().copied()), self.spread(replicas.iter().copied().filter(is_live))]
     }
 
     /// Adds the brokers that spread the partition best, and among them the least loaded, until it has its replication factor again.
@@ -121,7 +127,7 @@ impl Planner<'_> {
                 |id: &NodeId| [&replicas, &partition.replicas, &partition.offline].iter().any(|ids| ids.contains(id));
             let candidates = self.rooms.keys().copied().filter(|id| !is_taken(id));
             let rank = |id: &NodeId| {
-                let mut spreads = self.spreads(index, &[&replicas[..], &[*id]].concat());
+                let mut spreads = self.layout.spreads(partition, &[&replicas[..], &[*id]].concat());
                 spreads.rotate_left(usize::from(by_live));
                 (spreads, (!self.has_copy(index, *id), self.load(*id), self.topic_count(index, *id)))
             };

@@ -156,7 +156,7 @@ fn random_layouts_end_even_and_on_all_racks() {
         assert!(apply(&mut layout, plan) <= 140, "seed {seed}");
         let planner = Planner::new(&layout);
         assert!(
-            layout.partitions.iter().all(|p| planner.spread(p.replicas.iter().copied()).0 == [1, 2, 3]),
+            layout.partitions.iter().all(|p| planner.layout.spread(p.replicas.iter().copied()).0 == [1, 2, 3]),
             "seed {seed}"
         );
         let loads: Vec<u64> = (1..=6).map(NodeId).map(|id| planner.load(id)).collect();

@@ -78,6 +78,7 @@ impl Drain {
     }
 
     fn run(&self, mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String> {
+        let mut uncordoned = self.leaving.clone();
         for round in 0..ROUNDS_MAX {
             survey.refuse_hidden_parts(&mut mover.client)?;
             let layout = &survey.layout;
@@ -97,13 +98,15 @@ impl Drain {
             if awaited > 0 {
                 mover.terminal.line(format_args!("The drain also waits for {}.", counted(awaited, "running move")));
             }
-            if round == 0 && mover.confirm("Start the drain?")? {
-                if !is_idle {
+            if mover.confirm("Start the drain?")? {
+                if round == 0 && !is_idle {
                     mover.claim(&self.jobs());
                 }
-                self.leaving.iter().filter(|id| layout.is_alive(**id)).for_each(|id| set_cordon(mover, *id, &survey));
+                // A broker that was down at first may have returned.
+                let alive = Vec::from_iter(uncordoned.extract_if(.., |id| layout.is_alive(*id)));
+                alive.iter().for_each(|id| set_cordon(mover, *id, &survey));
                 // A replica may have arrived before the cordon.
-                if is_idle {
+                if is_idle && (round == 0 || !alive.is_empty()) {
                     survey = mover.surveyor.complete_survey(&mut mover.client)?;
                     continue;
                 }

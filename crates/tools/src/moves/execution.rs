@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use metadata::planner::{PartitionState, Plan};
+use metadata::planner::{Layout, PartitionState, Plan};
 use protocol::NodeId;
 
 use super::Mover;
@@ -39,6 +39,8 @@ struct Move {
     /// The size of the partition at the last survey.
     bytes: u64,
     state: State,
+    /// The move kept the spread over the racks when it was planned, so it starts only while it still does.
+    keeps_spread: bool,
 }
 
 impl Move {
@@ -47,7 +49,20 @@ impl Move {
             partition.adding.contains(id) || !(partition.replicas.contains(id) || partition.removing.contains(id))
         };
         let (key, targets) = ((partition.topic.clone(), partition.number), to.iter().copied().filter(is_new).collect());
-        Move { key, from: partition.replicas.clone(), to: to.to_vec(), targets, bytes: partition.bytes, state }
+        Move {
+            key,
+            from: partition.replicas.clone(),
+            to: to.to_vec(),
+            targets,
+            bytes: partition.bytes,
+            state,
+            keeps_spread: false,
+        }
+    }
+
+    /// Whether a broker has failed or changed its rack since the plan, so that the move would now weaken the partition.
+    fn harms_spread(&self, partition: &PartitionState, layout: &Layout) -> bool {
+        self.state == State::Waiting && self.keeps_spread && !layout.keeps_spread(partition, &self.to)
     }
 
     /// Updates the state. An error means that another client has cancelled or changed the reassignment.
@@ -99,6 +114,10 @@ impl Move {
             format!("{name} waits for broker {id}, which is down. Start it, or run `zwirn drain {id}`.")
         } else if let Some(id) = self.targets.iter().find(lacks_room) {
             format!("{name} waits for broker {id}, which is full, cordoned or unreachable.")
+        } else if self.harms_spread(partition, layout) {
+            format!(
+                "{name} waits, because the brokers have changed, and after its move the loss of a rack would cost more replicas."
+            )
         } else if self.state == State::Waiting {
             format!("{name} waits for other reassignments, which `zwirn reassign-partitions --list` shows.")
         } else {
@@ -134,7 +153,7 @@ fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Batch {
         };
         let new: Vec<&NodeId> = one.targets.iter().filter(|id| !partition.adding.contains(id)).collect();
         let can_take = |id: &&NodeId| slots.get(id).is_some_and(|(free, room)| *free > 0 && room.fits(one.bytes));
-        if !new.iter().all(can_take) || batch.moves.len() >= STARTS_MAX {
+        if !new.iter().all(can_take) || one.harms_spread(partition, &survey.layout) || batch.moves.len() >= STARTS_MAX {
             continue;
         }
         for (id, (free, room)) in slots.iter_mut().filter(|(id, _)| new.contains(id)) {
@@ -163,7 +182,10 @@ impl Mover<'_, '_> {
         let mut moves: Vec<(usize, Move)> = Vec::new();
         for (index, p) in survey.layout.partitions.iter().enumerate() {
             let awaited = || (p.is_reassigning() && is_awaited(p)).then(|| Move::new(p, &p.replicas, State::Running));
-            let planned = plan.moves.get(&index).map(|to| Move::new(p, to, State::Waiting));
+            let planned = plan
+                .moves
+                .get(&index)
+                .map(|to| Move { keeps_spread: survey.layout.keeps_spread(p, to), ..Move::new(p, to, State::Waiting) });
             moves.extend(planned.or_else(awaited).map(|one| (p.isr.len(), one)));
         }
         // The partitions with the fewest in-sync replicas are at the greatest risk. The plan has placed large ones first.
@@ -209,14 +231,28 @@ impl Mover<'_, '_> {
                     self.terminal.error(why);
                 }
             }
+            // The check of the ownership comes last, because a cancellation watches only briefly for further starts.
+            let batch = startable(&moves, &survey, self.parallel);
+            self.recheck_policies(&moves, &batch, &survey)?;
             if self.ownership.as_mut().map_or(Ok(true), |ownership| ownership.check(&mut self.client))? {
-                self.start(&mut moves, &survey)?;
+                self.start(&mut moves, batch)?;
             }
         }
     }
 
-    fn start(&mut self, moves: &mut [Move], survey: &Survey) -> Result<(), String> {
-        let Batch { moves: chosen, dirs } = startable(moves, survey, self.parallel);
+    /// A broker's settings may have changed since the plan.
+    fn recheck_policies(&self, moves: &[Move], batch: &Batch, survey: &Survey) -> Result<(), String> {
+        let starting = batch.moves.iter().filter_map(|index| {
+            let partition = survey.partition(&moves[*index].key)?;
+            Some((partition, &partition.isr[..], &moves[*index].to[..]))
+        });
+        match self.compare_policies(&survey.layout, starting).conflicts.first() {
+            Some(conflict) => Err(format!("{}\nNo further moves start.", conflict.describe_conflict())),
+            None => Ok(()),
+        }
+    }
+
+    fn start(&mut self, moves: &mut [Move], Batch { moves: chosen, dirs }: Batch) -> Result<(), String> {
         if chosen.is_empty() {
             return Ok(());
         }
@@ -269,7 +305,22 @@ fn is_outage(error: &ClientError) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use metadata::planner::BrokerState;
+
     use super::*;
+
+    #[test]
+    fn a_move_waits_while_it_would_remove_the_last_live_replica_of_a_rack() {
+        let ids = NodeId::from_wire;
+        let broker = |rack: &str| BrokerState { rack: Some(rack.to_owned()), is_alive: true, room: None };
+        let brokers = ids(&[1, 2, 3, 4]).into_iter().zip(["a", "a", "b", "b"].map(broker)).collect();
+        let mut layout = Layout { brokers, ..Layout::default() };
+        let partition = PartitionState { replicas: ids(&[1, 2, 3]), ..PartitionState::default() };
+        let one = Move { keeps_spread: true, ..Move::new(&partition, &ids(&[4, 2, 3]), State::Waiting) };
+        assert!(!one.harms_spread(&partition, &layout));
+        layout.brokers.get_mut(&NodeId(2)).unwrap().is_alive = false;
+        assert!(one.harms_spread(&partition, &layout));
+    }
 
     #[test]
     fn stale_metadata_are_tolerated_and_a_cancellation_is_not() {

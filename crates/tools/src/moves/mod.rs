@@ -20,7 +20,7 @@ use protocol::NodeId;
 
 use crate::argparse::{Option_, Parsed, flag, value};
 use crate::bootstrap;
-use crate::client::broker_defaults::{Handover, compare_policies};
+use crate::client::broker_defaults::{Handover, PolicyCheck, compare_policies};
 use crate::client::{Cancellation, Client, Election};
 use crate::progress::{Speed, is_watched, size};
 use crate::terminal::Terminal;
@@ -113,16 +113,11 @@ impl<'a, 't> Mover<'a, 't> {
         plan: &Plan,
         is_elected: impl Fn(&PartitionState) -> bool,
     ) -> Result<(), String> {
-        let handovers = layout.partitions.iter().enumerate().flat_map(|(index, p)| {
-            let (from, to) = match plan.moves.get(&index) {
-                Some(to) => (&p.isr[..], &to[..]),
-                None if is_elected(p) => (p.leader.as_slice(), p.replicas.get(..1).unwrap_or_default()),
-                None => return Vec::new(),
-            };
-            Handover::between(&p.topic, &NodeId::to_wire(from), &NodeId::to_wire(to))
+        let changes = layout.partitions.iter().enumerate().filter_map(|(index, p)| match plan.moves.get(&index) {
+            Some(to) => Some((p, &p.isr[..], &to[..])),
+            None => is_elected(p).then(|| (p, p.leader.as_slice(), p.replicas.get(..1).unwrap_or_default())),
         });
-        let is_between_live = |one: &Handover| layout.is_alive(NodeId(one.from)) && layout.is_alive(NodeId(one.to));
-        let check = compare_policies(&self.client, handovers.filter(is_between_live).collect());
+        let check = self.compare_policies(layout, changes);
         if let Some(gap) = check.gaps.first() {
             self.terminal.error(format_args!("Warning: the brokers' cleanup policies may differ, because {gap}."));
         }
@@ -130,6 +125,18 @@ impl<'a, 't> Mover<'a, 't> {
             Some(conflict) => Err(format!("{}\nThe plan was not started.", conflict.describe_conflict())),
             None => Ok(()),
         }
+    }
+
+    /// Each change is a partition, the brokers that have its records, and those that take them over.
+    fn compare_policies<'p>(
+        &self,
+        layout: &Layout,
+        changes: impl Iterator<Item = (&'p PartitionState, &'p [NodeId], &'p [NodeId])>,
+    ) -> PolicyCheck {
+        let handovers =
+            changes.flat_map(|(p, from, to)| Handover::between(&p.topic, &NodeId::to_wire(from), &NodeId::to_wire(to)));
+        let is_between_live = |one: &Handover| layout.is_alive(NodeId(one.from)) && layout.is_alive(NodeId(one.to));
+        compare_policies(&self.client, handovers.filter(is_between_live).collect())
     }
 
     /// Returns whether the tool may change the cluster. It asks at most once.
