@@ -28,13 +28,22 @@ fn random_layout(rng: &mut Rng) -> Layout {
             rng.shuffle(&mut ids);
             let (replicas, bytes) = (ids[..factor].to_vec(), rng.u64(0..=size) * GB);
             let mut p = PartitionState { topic: format!("t{topic}"), number, replicas, bytes, ..Default::default() };
+            let mut lagging = None;
             match rng.u8(..12) {
                 0 if has_trouble && factor < ids.len() => (p.adding, p.removing) = (vec![ids[0]], vec![ids[factor]]),
                 1 if has_trouble && layout.is_alive(ids[0]) => p.offline = vec![ids[0]],
+                2 if has_trouble && factor > 1 => lagging = Some(ids[0]),
                 _ => {}
             }
             let is_in_sync = |id: &NodeId| layout.is_alive(*id) && !p.adding.contains(id) && !p.offline.contains(id);
-            p.isr = p.replicas.iter().chain(&p.removing).copied().filter(is_in_sync).collect();
+            p.isr = p
+                .replicas
+                .iter()
+                .chain(&p.removing)
+                .copied()
+                .filter(is_in_sync)
+                .filter(|id| Some(*id) != lagging)
+                .collect();
             p.leader = p.isr.first().copied();
             layout.partitions.push(p);
         }
@@ -60,7 +69,13 @@ fn check(layout: &Layout, plan: &Plan, leaving: &BTreeSet<NodeId>) {
         let live = |replicas: &[NodeId]| -> Vec<NodeId> {
             replicas.iter().copied().filter(|id| layout.is_alive(*id) && !old.offline.contains(id)).collect()
         };
+        let in_sync = |replicas: &[NodeId]| -> Vec<NodeId> {
+            let lags = |id: &NodeId| old.replicas.contains(id) && !old.isr.contains(id) && !old.adding.contains(id);
+            live(replicas).into_iter().filter(|id| !lags(id)).collect()
+        };
         for lost in 1..=RACKS.len() as u32 {
+            let [after, before] = [new, &old.replicas].map(|replicas| survivors(layout, &in_sync(replicas), lost));
+            assert!(after >= before, "{old:?} -> {new:?}");
             assert!(
                 survivors(layout, &live(new), lost) >= survivors(layout, &live(&old.replicas), lost),
                 "{old:?} -> {new:?}"

@@ -27,10 +27,20 @@ impl Departures {
 }
 
 impl Layout {
-    /// Whether the loss of racks costs the partition no more replicas on the brokers `to` than now, whether or not dead ones count.
+    /// Whether the loss of racks costs the partition no more replicas on the brokers `to` than now, whether or not those count that
+    /// are dead or out of sync.
     pub fn keeps_spread(&self, partition: &PartitionState, to: &[NodeId]) -> bool {
-        let before = self.spreads(partition, &partition.replicas);
-        self.spreads(partition, to).iter().zip(&before).all(|(after, before)| after.is_as_safe_as(before))
+        // A move ends only when its new replicas are in sync.
+        let lags = |id: &NodeId| {
+            partition.replicas.contains(id) && !partition.isr.contains(id) && !partition.adding.contains(id)
+        };
+        let spreads = |replicas: &[NodeId]| {
+            let [all, live] = self.spreads(partition, replicas);
+            let [_, in_sync] =
+                self.spreads(partition, &Vec::from_iter(replicas.iter().copied().filter(|id| !lags(id))));
+            [all, live, in_sync]
+        };
+        spreads(to).iter().zip(&spreads(&partition.replicas)).all(|(after, before)| after.is_as_safe_as(before))
     }
 
     /// Returns the spread of all replicas, and that of the live ones.

@@ -39,6 +39,8 @@ pub struct PolicyCheck {
     pub conflicts: Vec<Handover>,
     /// A sentence for each broker whose policies are unknown.
     pub gaps: Vec<String>,
+    /// One of those brokers did not answer.
+    pub has_silent_broker: bool,
 }
 
 pub fn compare_policies(client: &Client, handovers: BTreeSet<Handover>) -> PolicyCheck {
@@ -50,7 +52,7 @@ pub fn compare_policies(client: &Client, handovers: BTreeSet<Handover>) -> Polic
     }
     let (mut check, mut policies) = (PolicyCheck::default(), BTreeMap::new());
     for (broker, topics) in topics_by_broker {
-        let found = policies_on(client, broker, &Vec::from_iter(topics), &mut check.gaps);
+        let found = policies_on(client, broker, &Vec::from_iter(topics), &mut check);
         policies.extend(found.into_iter().map(|(topic, policy)| ((broker, topic), policy)));
     }
     check.conflicts.extend(handovers.into_iter().filter(|Handover { topic, from, to }| {
@@ -61,16 +63,17 @@ pub fn compare_policies(client: &Client, handovers: BTreeSet<Handover>) -> Polic
 }
 
 /// A topic whose settings the user cannot read may follow the broker's default, so that one stands in for it.
-fn policies_on(client: &Client, broker: i32, topics: &[String], gaps: &mut Vec<String>) -> BTreeMap<String, String> {
+fn policies_on(client: &Client, broker: i32, topics: &[String], check: &mut PolicyCheck) -> BTreeMap<String, String> {
     if !client.metadata.brokers.contains_key(&broker) {
-        gaps.push(format!("broker {broker} is down, or has no address on this listener"));
+        check.gaps.push(format!("broker {broker} is down, or has no address on this listener"));
         return BTreeMap::new();
     }
     let mut client = with_short_deadline(client);
     let mut policies = match client.topic_setting(Target::Broker(broker), topics, "cleanup.policy") {
         Ok(policies) => policies,
         Err(error) => {
-            gaps.push(format!("broker {broker} does not report its cleanup.policy: {error}"));
+            check.gaps.push(format!("broker {broker} does not report its cleanup.policy: {error}"));
+            check.has_silent_broker = true;
             return BTreeMap::new();
         }
     };
@@ -79,7 +82,7 @@ fn policies_on(client: &Client, broker: i32, topics: &[String], gaps: &mut Vec<S
     let configs = client.describe_configs(&Resource { kind: Resource::BROKER, name: broker.to_string() });
     match configs.into_iter().flatten().find(|config| config.name == "log.cleanup.policy").and_then(|config| config.value) {
         Some(default) => policies.extend(unread.into_iter().map(|topic| (topic.clone(), default.clone()))),
-        None => gaps.push(format!(
+        None => check.gaps.push(format!(
             "the cleanup.policy of {} cannot be read on broker {broker}; the user needs DescribeConfigs on the topic or the cluster",
             first.escape_debug()
         )),

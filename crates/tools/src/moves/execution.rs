@@ -114,6 +114,8 @@ impl Move {
             format!("{name} waits for broker {id}, which is down. Start it, or run `zwirn drain {id}`.")
         } else if let Some(id) = self.targets.iter().find(lacks_room) {
             format!("{name} waits for broker {id}, which is full, cordoned or unreachable.")
+        } else if let Some(id) = survey.silent.first() {
+            format!("{name} waits, and broker {id} does not answer.")
         } else if self.harms_spread(partition, layout) {
             format!(
                 "{name} waits, because the brokers have changed, and after its move the loss of a rack would cost more replicas."
@@ -136,7 +138,8 @@ struct Batch {
 /// Returns the waiting moves that can start now.
 fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Batch {
     let mut batch = Batch::default();
-    if moves.iter().any(|one| matches!(one.state, State::Diverged(_))) {
+    // The survey has waited for a silent broker, and the controller may have fenced that meanwhile.
+    if !survey.silent.is_empty() || moves.iter().any(|one| matches!(one.state, State::Diverged(_))) {
         return batch;
     }
     let brokers = survey.layout.brokers.iter();
@@ -233,22 +236,24 @@ impl Mover<'_, '_> {
             }
             // The check of the ownership comes last, because a cancellation watches only briefly for further starts.
             let batch = startable(&moves, &survey, self.parallel);
-            self.recheck_policies(&moves, &batch, &survey)?;
+            let batch = self.recheck_policies(&moves, batch, &survey)?;
             if self.ownership.as_mut().map_or(Ok(true), |ownership| ownership.check(&mut self.client))? {
                 self.start(&mut moves, batch)?;
             }
         }
     }
 
-    /// A broker's settings may have changed since the plan.
-    fn recheck_policies(&self, moves: &[Move], batch: &Batch, survey: &Survey) -> Result<(), String> {
+    /// A broker's settings may have changed since the plan. The batch becomes empty if a broker has fallen silent since the survey.
+    fn recheck_policies(&self, moves: &[Move], batch: Batch, survey: &Survey) -> Result<Batch, String> {
         let starting = batch.moves.iter().filter_map(|index| {
             let partition = survey.partition(&moves[*index].key)?;
             Some((partition, &partition.isr[..], &moves[*index].to[..]))
         });
-        match self.compare_policies(&survey.layout, starting).conflicts.first() {
+        let check = self.compare_policies(&survey.layout, starting);
+        match check.conflicts.first() {
             Some(conflict) => Err(format!("{}\nNo further moves start.", conflict.describe_conflict())),
-            None => Ok(()),
+            None if check.has_silent_broker => Ok(Batch::default()),
+            None => Ok(batch),
         }
     }
 
@@ -315,9 +320,10 @@ mod tests {
         let broker = |rack: &str| BrokerState { rack: Some(rack.to_owned()), is_alive: true, room: None };
         let brokers = ids(&[1, 2, 3, 4]).into_iter().zip(["a", "a", "b", "b"].map(broker)).collect();
         let mut layout = Layout { brokers, ..Layout::default() };
-        let partition = PartitionState { replicas: ids(&[1, 2, 3]), ..PartitionState::default() };
+        let partition = PartitionState { replicas: ids(&[1, 2, 3]), isr: ids(&[1, 2, 3]), ..PartitionState::default() };
         let one = Move { keeps_spread: true, ..Move::new(&partition, &ids(&[4, 2, 3]), State::Waiting) };
         assert!(!one.harms_spread(&partition, &layout));
+        assert!(one.harms_spread(&PartitionState { isr: ids(&[1, 3]), ..partition.clone() }, &layout));
         layout.brokers.get_mut(&NodeId(2)).unwrap().is_alive = false;
         assert!(one.harms_spread(&partition, &layout));
     }

@@ -265,6 +265,10 @@ impl<'a, 't> Mover<'a, 't> {
         is_selected: impl Fn(&PartitionState) -> bool,
     ) -> Result<(), String> {
         let misled = survey.layout.partitions.iter().filter(|p| is_selected(p) && is_misled(p));
+        let elections = misled.clone().map(|p| (p, p.leader.as_slice(), &p.replicas[..1]));
+        if let Some(conflict) = self.compare_policies(&survey.layout, elections).conflicts.first() {
+            return Err(format!("{}\nThe partitions keep their leaders.", conflict.describe_conflict()));
+        }
         let partitions: Vec<(String, i32)> = misled.map(|p| (p.topic.clone(), p.number)).collect();
         for partitions in partitions.chunks(1_000) {
             let results = self.client.elect_leaders(Election::Preferred, Some(partitions)).map_err(survey::explain)?;

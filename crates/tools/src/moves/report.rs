@@ -39,7 +39,7 @@ pub fn remedy(obstacle: Obstacle, drained: &str) -> Option<String> {
         }
         Obstacle::NoRack => {
             let or = if drained.is_empty() { "" } else { ", or use --ignore-racks" };
-            format!("the loss of a rack would cost more replicas than now. Add a broker to the old replica's rack{or}")
+            format!("the loss of a rack would cost more replicas than now. Add a broker to the old replica's rack, or bring its other replicas in sync{or}")
         }
         Obstacle::NoRoom => {
             "no suitable broker has room. Free disk space, add a broker, or lower --min-free".to_owned()

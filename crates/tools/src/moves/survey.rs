@@ -38,7 +38,7 @@ pub struct Survey {
     pub unconfirmed_dirs: Vec<(NodeId, String)>,
     pub dirs_with_strays: Vec<(NodeId, String)>,
     /// The brokers that are not fenced and did not answer.
-    silent: BTreeSet<NodeId>,
+    pub silent: BTreeSet<NodeId>,
     /// The brokers that run and lack the tool's listener.
     pub unlisted: BTreeSet<NodeId>,
 }
