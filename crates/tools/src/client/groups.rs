@@ -3,22 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use chronicle::load;
 use protocol::api::ApiKey;
 use protocol::codec::{Request, decode_all};
 use protocol::enums::{coordinator_type, member_type};
 use protocol::error::ErrorCode;
-use protocol::messages::DescribeClusterRequest;
 use protocol::messages::consumer_protocol_assignment::TopicPartition as AssignedTopic;
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use protocol::messages::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
 use protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use protocol::messages::*;
-use protocol::wire::{Str, UnknownTags};
+use protocol::wire::Str;
 
 use super::consumer::TopicPartition;
 use super::metadata::{Broker, Topics};
 use super::transactions::TRANSACTION_TOPIC;
+use super::visibility::ask_gaps;
 use super::{Address, Answer, Client, ClientError, Target};
 
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -221,10 +220,7 @@ impl Client {
         if self.metadata.topics.get(topic).is_none_or(|topic| topic.error != ErrorCode::TopicAuthorizationFailed) {
             return Ok(offline > 0);
         }
-        let unknown_tags = UnknownTags::one(load::TAG, &[load::WITH_GAPS]);
-        let build = |_: i16| DescribeClusterRequest { unknown_tags: unknown_tags.clone(), ..Default::default() };
-        let answer = self.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
-        match answer.get()?.unknown_tags.get(load::TAG).and_then(|bytes| load::LoadReport::decode(bytes).ok()?.gaps) {
+        match ask_gaps(self)? {
             Some(gaps) if kind == CoordinatorKind::Group => Ok(gaps.has_offline_groups),
             Some(gaps) => Ok(gaps.has_offline_transactions),
             None => Ok(self.describe_cluster(true)?.nodes.iter().any(|node| node.fenced)),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chronicle::load::{LoadReport, TAG, WITH_GAPS};
+use chronicle::load::{Gaps, LoadReport, TAG, WITH_GAPS};
 use protocol::error::ErrorCode;
 use protocol::messages::DescribeClusterRequest;
 use protocol::wire::UnknownTags;
@@ -30,11 +30,7 @@ impl Visibility {
         if Visibility::ask(client)?.has_all_topics {
             return Ok(false);
         }
-        let build =
-            |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, &[WITH_GAPS]), ..Default::default() };
-        let answer = client.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
-        let gaps = answer.get()?.unknown_tags.get(TAG).and_then(|report| LoadReport::decode(report).ok()?.gaps);
-        Ok(gaps.is_none_or(|gaps| gaps.has_hidden_topics))
+        Ok(ask_gaps(client)?.is_none_or(|gaps| gaps.has_hidden_topics))
     }
 
     pub fn ask(client: &mut Client) -> Result<Visibility, ClientError> {
@@ -61,6 +57,14 @@ impl Visibility {
         let is_hidden = client.metadata.topics.values().any(|topic| topic.error == ErrorCode::TopicAuthorizationFailed);
         Ok(Visibility { has_all_groups: true, has_all_topics: !is_hidden })
     }
+}
+
+/// Asks a broker what its responses omit for this user. Apache Kafka does not report that.
+pub(super) fn ask_gaps(client: &mut Client) -> Result<Option<Gaps>, ClientError> {
+    let build =
+        |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, &[WITH_GAPS]), ..Default::default() };
+    let answer = client.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
+    Ok(answer.get()?.unknown_tags.get(TAG).and_then(|report| LoadReport::decode(report).ok()?.gaps))
 }
 
 /// Extends `prefix` by a character with which none of `named` continues.
