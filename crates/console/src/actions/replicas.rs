@@ -93,21 +93,21 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
         for id in new.iter().filter(|id| silent.contains(id)) {
             action.warn(format!("Broker {id} does not answer."));
         }
-        match running.get(key) {
-            Some(_) if target.is_some() => action.warn("This replaces a running reassignment."),
-            Some(running) => {
-                let cancellation = Cancellation { replicas: &current, isr: &isr, adding: &running.adding };
-                let warning = cancellation.warning(&format!("{topic}-{partition}"), min_isr.get(topic).copied());
-                warning.into_iter().for_each(|warning| action.warn(warning));
-            }
-            None => {}
+        if let Some(running) = running.get(key) {
+            let cancellation = Cancellation { replicas: &current, isr: &isr, adding: &running.adding };
+            let warning = match target {
+                Some(_) => Some("This replaces a running reassignment.".to_owned()),
+                None => cancellation.warning(&format!("{topic}-{partition}"), min_isr.get(topic).copied()),
+            };
+            warning.into_iter().for_each(|warning| action.warn(warning));
         }
         if new.iter().any(|id| !original.contains(id)) && min_isr.get(topic).is_some_and(|min| original.len() < *min) {
             action.warn(
                 "The topic has fewer replicas than min.insync.replicas, so writes with acks=all fail during the copy.",
             );
         }
-        warn_of_less_protection(action, &original, new, &nodes);
+        let lags = |id: &i32| original.contains(id) && (!isr.contains(id) || silent.contains(id));
+        warn_of_less_protection(action, &original, new, &nodes, &lags);
         let is_up = |id: &i32| node(id).is_none_or(|node| !node.fenced);
         handovers
             .extend(Handover::between(topic, &isr, new).into_iter().filter(|one| is_up(&one.from) && is_up(&one.to)));
@@ -135,13 +135,24 @@ fn warn_of_other_policies(action: &mut Action<'_>, mut handovers: BTreeSet<Hando
     }
 }
 
-fn warn_of_less_protection(action: &mut Action<'_>, old: &[i32], new: &[i32], nodes: &[ClusterNode]) {
+fn warn_of_less_protection(
+    action: &mut Action<'_>,
+    old: &[i32],
+    new: &[i32],
+    nodes: &[ClusterNode],
+    lags: &dyn Fn(&i32) -> bool,
+) {
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let spread = |replicas: &[i32]| RackSpread::of(replicas.iter().map(|id| node(id)?.rack.as_deref()).collect());
+    let in_sync = |replicas: &[i32]| spread(&Vec::from_iter(replicas.iter().copied().filter(|id| !lags(id))));
     if new.len() < old.len() {
         action.warn(format!("The number of replicas falls from {} to {}.", old.len(), new.len()));
     } else if !spread(new).is_as_safe_as(&spread(old)) {
         action.warn("Fewer replicas than before survive the loss of a rack.");
+    } else if !in_sync(new).is_as_safe_as(&in_sync(old)) {
+        action.warn(
+            "A replica that stays is out of sync, so fewer in-sync replicas than before survive the loss of a rack.",
+        );
     } else if old.iter().any(|id| node(id).is_none()) && nodes.iter().any(|node| node.rack.is_some()) {
         action.warn("The rack of an unregistered broker is unknown, so check the racks of the new replicas.");
     }

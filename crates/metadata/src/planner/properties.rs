@@ -70,12 +70,18 @@ fn check(layout: &Layout, plan: &Plan, leaving: &BTreeSet<NodeId>) {
             replicas.iter().copied().filter(|id| layout.is_alive(*id) && !old.offline.contains(id)).collect()
         };
         let in_sync = |replicas: &[NodeId]| -> Vec<NodeId> {
-            let lags = |id: &NodeId| old.replicas.contains(id) && !old.isr.contains(id) && !old.adding.contains(id);
+            let lags = |id: &NodeId| {
+                (old.replicas.contains(id) || old.removing.contains(id))
+                    && !old.isr.contains(id)
+                    && !old.adding.contains(id)
+            };
             live(replicas).into_iter().filter(|id| !lags(id)).collect()
         };
         for lost in 1..=RACKS.len() as u32 {
             let [after, before] = [new, &old.replicas].map(|replicas| survivors(layout, &in_sync(replicas), lost));
             assert!(after >= before, "{old:?} -> {new:?}");
+            let unmoved: Vec<NodeId> = old.isr.iter().copied().filter(|id| !old.adding.contains(id)).collect();
+            assert!(after >= survivors(layout, &unmoved, lost), "{old:?} -> {new:?}");
             assert!(
                 survivors(layout, &live(new), lost) >= survivors(layout, &live(&old.replicas), lost),
                 "{old:?} -> {new:?}"

@@ -30,17 +30,21 @@ impl Layout {
     /// Whether the loss of racks costs the partition no more replicas on the brokers `to` than now, whether or not those count that
     /// are dead or out of sync.
     pub fn keeps_spread(&self, partition: &PartitionState, to: &[NodeId]) -> bool {
+        let current = [&partition.replicas[..], &partition.removing].concat();
         // A move ends only when its new replicas are in sync.
-        let lags = |id: &NodeId| {
-            partition.replicas.contains(id) && !partition.isr.contains(id) && !partition.adding.contains(id)
-        };
+        let lags = |id: &NodeId| current.contains(id) && !partition.isr.contains(id) && !partition.adding.contains(id);
         let spreads = |replicas: &[NodeId]| {
             let [all, live] = self.spreads(partition, replicas);
             let [_, in_sync] =
                 self.spreads(partition, &Vec::from_iter(replicas.iter().copied().filter(|id| !lags(id))));
             [all, live, in_sync]
         };
-        spreads(to).iter().zip(&spreads(&partition.replicas)).all(|(after, before)| after.is_as_safe_as(before))
+        let after = spreads(to);
+        // A running move has not removed its old replicas yet, so those that are in sync still protect the partition.
+        let old = Vec::from_iter(partition.isr.iter().copied().filter(|id| !partition.adding.contains(id)));
+        let lowers_factor = old.len() > to.len();
+        after.iter().zip(&spreads(&partition.replicas)).all(|(after, before)| after.is_as_safe_as(before))
+            && (partition.removing.is_empty() || lowers_factor || after[2].is_as_safe_as(&self.spread(old)))
     }
 
     /// Returns the spread of all replicas, and that of the live ones.
