@@ -10,6 +10,8 @@ const JSON_BYTES_MAX: usize = 4 << 20;
 /// An `f64` holds every decimal number with this many digits.
 const EXACT_DIGITS: usize = 15;
 const FORM: &str = "a field condition has the form path=value or path!=value, for example customer.id=7";
+const PATH: &str =
+    "a path has names and indexes from 0, for example items[0].sku; without the index, any element counts";
 const OPERATOR: &str =
     "a field condition has one operator, = or !=; put the value in quotes to search for it as written";
 
@@ -32,6 +34,15 @@ impl FieldCondition {
         let value = value.strip_prefix("==").or(value.strip_prefix('=')).unwrap_or(value);
         if path.contains(['<', '>']) || path.ends_with(['~', '^', '*', ':', '$']) || value.starts_with(['~', '>']) {
             return Err(OPERATOR);
+        }
+        let is_simple = |inside: &str| {
+            let is_quoted = inside.starts_with(['"', '\'']) && !inside.contains(',');
+            inside == "*" || is_quoted || inside.chars().all(|c| c.is_alphanumeric() || c == '_')
+        };
+        if path.contains("..")
+            || !path.split('[').skip(1).all(|rest| rest.split_once(']').is_some_and(|(inside, _)| is_simple(inside)))
+        {
+            return Err(PATH);
         }
         let parts = path.trim().trim_start_matches("$.").trim_start_matches("$[").split(['.', '[', ']']);
         let parts = parts.filter(|part| !matches!(*part, "" | "*")).map(|part| part.trim_matches(['"', '\'']));
@@ -156,6 +167,9 @@ mod tests {
         for condition in ["id", "=1", "id>1", "id>=1", "id <= 1", "a=~b", "a~=b", "a=1 && b=2", r#"a=="x" AND b=="y""#]
         {
             assert!(FieldCondition::parse(condition).is_err(), "{condition}");
+        }
+        for condition in ["tags[-1]=b", "tags[0:2]=b", "tags[0,1]=b", "$..id=1", "items[?(@.qty==2)].sku=A"] {
+            assert_eq!(FieldCondition::parse(condition).err(), Some(PATH), "{condition}");
         }
     }
 
