@@ -11,6 +11,7 @@ mod busy;
 mod by_hand;
 mod compaction;
 mod consumer_groups;
+mod cut_off;
 mod dev;
 mod disasters;
 mod disks;
@@ -110,6 +111,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story refused-at-start", false, shapes::refused_at_start),
     ("story listeners", false, listeners::story),
     ("story partial-listener", false, listeners::partial),
+    ("story cut-off", false, cut_off::story),
     ("story bad-input", false, bad_input::story),
     ("story bad-batches", false, batches::story),
     ("story busy-node", false, busy::story),

@@ -25,7 +25,8 @@ const SIMULATOR_SEEDS: &str = "100";
 const QUICK: &[&str] = &[
     "fmt", "codegen", "tidy", "clippy", "unit tests", "simulator", "release build", "story by-hand", "story drain", "story roles-apart",
     "story dynamic-quorum", "story disk-replaced", "story refused-at-start", "story listeners", "story partial-listener", "story bad-input",
-    "story bad-batches", "story busy-node", "story demo", "story dev", "story dev-secure", "story scrub", "story lost-metadata", "story verify", "story why",
+    "story bad-batches", "story busy-node", "story demo", "story dev", "story dev-secure", "story cut-off",
+    "story scrub", "story lost-metadata", "story verify", "story why",
 ];
 
 /// The CPU-bound stages. Those that find a mistake soonest come first.

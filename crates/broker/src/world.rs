@@ -10,6 +10,9 @@ use protocol::time::Now;
 use crate::metadata_barrier::{MetadataBarrier, Ticket};
 use crate::response_memory::ResponseMemory;
 
+/// A broker has lost the controller once two heartbeats and this time have passed without a response.
+const HEARTBEAT_DELAY_MS: i64 = 1_000;
+
 /// The stages of a broker's life cycle (KIP-631).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
@@ -53,6 +56,11 @@ impl World<'_> {
     /// −1 before this broker has registered.
     pub fn broker_epoch(&self) -> i64 {
         self.broker.map_or(-1, |broker| broker.epoch)
+    }
+
+    pub fn has_lost_controller(&self) -> bool {
+        let heard_since_ms = self.now.mono_ms - 2 * self.config.broker_heartbeat_interval_ms - HEARTBEAT_DELAY_MS;
+        !self.is_active_controller && self.broker.is_some_and(|broker| broker.heard_ms < heard_since_ms)
     }
 
     /// Returns whether the image has everything that a client could have seen when the ticket was taken.

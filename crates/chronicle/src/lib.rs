@@ -44,7 +44,7 @@ pub use merge::{MergedEvent, Recording, merge};
 pub use query::Query;
 pub use repeats::Repeats;
 pub use story::{Sentence, Subject, explain};
-pub use text::{is_unsafe_in_terminal, sanitize};
+pub use text::{is_unsafe_in_terminal, sanitize, shell_word};
 
 /// The Zwirn-specific tagged field that requests a node's recording and carries it in the response. Apache Kafka
 /// ignores unknown tagged fields (KIP-482).
@@ -60,5 +60,7 @@ pub const VISITOR_TAG: u32 = TAG + 19;
 /// This field of a DescribeCluster response names the brokers that the response omits because they lack the caller's listener. Each has
 /// its id, and a byte that is 1 if it is fenced.
 pub const UNLISTED_TAG: u32 = TAG + 23;
+/// A broker answers an ApiVersions request that has this field with a byte that is 1 if it is cut off from the metadata log.
+pub const CUT_OFF_TAG: u32 = TAG + 24;
 /// The tagged field of DescribeCluster in which a node announces one of its events to another node.
 pub const ANNOUNCEMENT_TAG: u32 = TAG + 70;

@@ -155,7 +155,12 @@ pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Opt
     for client in session.node_clients.values_mut().chain([&mut session.client]) {
         client.metadata.topics.clear();
     }
-    let Some(json) = session.memory.end_query().map_or(result, Err)? else { return Ok(None) };
+    let Some(mut json) = session.memory.end_query().map_or(result, Err)? else { return Ok(None) };
+    if session.client.may_be_outdated()
+        && let Some(object) = json.as_object_mut()
+    {
+        object.insert("may_be_outdated".to_owned(), true.into());
+    }
     match session.memory.account.lease(tree_bytes(&json)) {
         Ok(lease) => Ok(Some(LeasedJson { json, lease })),
         Err(shortage) => Err(session.memory.end_query().unwrap_or(shortage.into())),

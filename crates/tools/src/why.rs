@@ -149,7 +149,10 @@ fn of_name(client: &mut Client, name: &str) -> Result<Why, String> {
     match &mut topic {
         Ok(why) if why.exit_code() == 0 => {
             if group_exists(&why.seen, name) == Some(true) {
-                let line = format!("There is also a group {name}; `zwirn why --group {name}` explains it.");
+                let line = format!(
+                    "There is also a group {name}; `zwirn why --group {}` explains it.",
+                    chronicle::shell_word(name)
+                );
                 why.now.push(sanitize(&line));
             }
             return topic;
@@ -240,6 +243,11 @@ impl Why {
     }
 
     fn report_absence(&mut self, line: &str) {
+        // Without a controller, the nodes that answer may have missed the creation.
+        if lacks_controller(&self.seen) {
+            self.is_in_doubt = true;
+            self.missing.push("No node that answers knows a controller, so their metadata may be outdated.".to_owned());
+        }
         self.exists = false;
         self.now.insert(0, sanitize(line));
     }
@@ -415,7 +423,7 @@ fn unasked_nodes(seen: &[MergedEvent], asked: &[i32], about: &Subject, is_at_con
     let ids: Vec<String> = unasked.iter().map(|id: &i32| id.to_string()).collect();
     (!ids.is_empty()).then(|| {
         format!(
-            "The events and clocks of these controllers are missing: {}. `zwirn why` asks them with --bootstrap-controller.",
+            "The events and clocks of these controllers are missing: {}. To ask them, use --bootstrap-controller instead of --bootstrap-server.",
             ids.join(", ")
         )
     })

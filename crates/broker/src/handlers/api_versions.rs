@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use chronicle::CUT_OFF_TAG;
 use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
-use protocol::wire::Uuid;
+use protocol::wire::{UnknownTags, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
@@ -39,6 +40,7 @@ pub(crate) fn handle(
     of_controller: ControllerVersions<'_>,
     gateway: &mut Gateway,
     quorum: &MetadataQuorum,
+    health: &Health,
 ) -> Handled {
     let versions = ApiKey::ApiVersions.versions();
     if !versions.contains(&call.version()) {
@@ -71,7 +73,12 @@ pub(crate) fn handle(
         return Ok(refuse(ErrorCode::RebootstrapRequired));
     }
     gateway.note_software(call.cx, &request);
-    let response = api_versions(call, of_controller, gateway, quorum);
+    let mut response = api_versions(call, of_controller, gateway, quorum);
+    // DIFFERS: a Kafka broker that has lost the controller gives no sign that its metadata are old. Zwirn tells its own
+    // tools, which then ask another broker.
+    if call.cx.kind == ListenerKind::Broker && request.unknown_tags.contains(CUT_OFF_TAG) {
+        response.unknown_tags = UnknownTags::one(CUT_OFF_TAG, &[health.is_cut_off(&call.world).into()]);
+    }
     Ok(call.respond(&response))
 }
 

@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use protocol::LeaderEpoch;
 use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
-use protocol::messages::list_offsets_request::ListOffsetsTopic;
+use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::UnknownTags;
 use replication::{Isolation, TimestampQuery};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
-use storage::{ReadAnswer, TimestampOffset};
+use storage::{Log, ReadAnswer, TimestampOffset};
 
 use super::{Call, Handled};
 use crate::coordinators::COORDINATOR_TAG;
 use crate::gateway::Reply;
+use crate::health::Health;
 use crate::replicas::{ReadResults, Replicas};
 use crate::request_holds::RequestHolds;
 
@@ -37,6 +38,7 @@ pub(crate) fn handle(
     searched: Option<ReadResults>,
     replicas: &mut Replicas,
     holds: &mut RequestHolds,
+    health: &Health,
 ) -> Handled {
     let mut request: ListOffsetsRequest<'_> = call.decode(body)?;
     let denied = take_denied(call, &mut request);
@@ -64,8 +66,14 @@ pub(crate) fn handle(
         partitions.extend(repeated.iter().map(|p| part(*p, call.version(), Err(ErrorCode::InvalidRequest))));
         for p in topic.partitions.iter().filter(|p| repeated.binary_search(&p.partition_index).is_err()) {
             let (id, epoch) = (p.partition_index, LeaderEpoch(p.current_leader_epoch));
+            let key = call.world.image.partition_key(&topic.name, id);
             let outcome = match call.version() {
                 version if version < first_version_of_timestamp(p.timestamp) => Err(ErrorCode::UnsupportedVersion),
+                // DIFFERS: a Kafka leader that cannot read the metadata log reports its old offsets after it was replaced.
+                // Zwirn learns of its successor from its peers.
+                _ if request.replica_id == replica_id::CONSUMER && key.is_some_and(|key| health.is_replaced(key)) => {
+                    Err(ErrorCode::NotLeaderOrFollower)
+                }
                 _ => offset_for(
                     call,
                     &topic.name,
@@ -76,13 +84,8 @@ pub(crate) fn handle(
                     (replicas, &searched),
                 ),
             };
-            let has_tag = p.unknown_tags.contains(chronicle::LOG_START_TAG);
-            let asks_start = (request.replica_id >= 0 || has_tag) && p.timestamp == list_offsets_timestamp::EARLIEST;
-            let key = asks_start.then(|| call.world.image.partition_key(&topic.name, id)).flatten();
-            let unknown_tags = key
-                .and_then(|key| replicas.get(key))
-                .map(|found| crate::replicas::log_start_tags(found.log(), has_tag))
-                .unwrap_or_default();
+            let unknown_tags =
+                key.and_then(|key| start_tags(p, request.replica_id, replicas.get(key)?.log())).unwrap_or_default();
             partitions.push(ListOffsetsPartitionResponse { unknown_tags, ..part(id, call.version(), outcome) });
         }
         let id = is_from_coordinator.then(|| call.world.image.topic_ids.get(&*topic.name).copied().unwrap_or_default());
@@ -95,6 +98,13 @@ pub(crate) fn handle(
     }
     topics.extend(denied.iter().map(|topic| denial(topic, call.version())));
     Ok(call.respond(&ListOffsetsResponse { topics, ..Default::default() }))
+}
+
+/// Explains the log start to a follower, and to a client that asks for that.
+fn start_tags(asked: &ListOffsetsPartition, replica_id: i32, log: &Log) -> Option<UnknownTags> {
+    let has_tag = asked.unknown_tags.contains(chronicle::LOG_START_TAG);
+    let asks_start = (replica_id >= 0 || has_tag) && asked.timestamp == list_offsets_timestamp::EARLIEST;
+    asks_start.then(|| crate::replicas::log_start_tags(log, has_tag))
 }
 
 fn denial(topic: &ListOffsetsTopic<'_>, version: i16) -> ListOffsetsTopicResponse<'static> {

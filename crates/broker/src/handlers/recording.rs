@@ -27,9 +27,6 @@ use crate::replicas::Replicas;
 use crate::share_partitions::SharePartitions;
 use crate::world::World;
 
-/// A broker has lost the controller once two heartbeats and this time have passed without a response.
-const HEARTBEAT_DELAY_MS: i64 = 1_000;
-
 /// The components that know what is wrong now.
 pub(crate) struct ConditionSources<'a> {
     pub quorum: &'a MetadataQuorum,
@@ -53,11 +50,11 @@ impl ConditionSources<'_> {
         let follows = |id: &NodeId| {
             !voters_down.contains(id) && (!raft.is_voter() || matches!(raft.role_name(), "Follower" | "Leader"))
         };
-        let heard_since_ms = world.now.mono_ms - 2 * world.config.broker_heartbeat_interval_ms - HEARTBEAT_DELAY_MS;
-        let is_in_contact =
-            world.is_active_controller || world.broker.is_none_or(|broker| broker.heard_ms >= heard_since_ms);
-        let controller =
-            raft.leader_and_epoch().leader.filter(|id| is_in_contact && follows(id)).unwrap_or(NodeId::NONE);
+        let controller = raft
+            .leader_and_epoch()
+            .leader
+            .filter(|id| !world.has_lost_controller() && follows(id))
+            .unwrap_or(NodeId::NONE);
         let fenced = world.image.brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id.0).collect();
         let mut out = vec![EventKind::Membership {
             controller: controller.0,

@@ -48,6 +48,10 @@ impl LostLeaderships {
         self.own.retain(|_, (offset, _)| *offset > applied);
     }
 
+    pub fn is_own(&self, key: PartitionKey) -> bool {
+        self.own.contains_key(&key)
+    }
+
     pub fn any_own(&self, topic_id: Uuid) -> bool {
         self.own.keys().any(|key| key.topic_id == topic_id)
     }

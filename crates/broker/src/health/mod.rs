@@ -141,6 +141,8 @@ impl Health {
         self.disk_test
             .on_own_delay(self.own_delays(monitors, disk_delays, now).map(|(_, ms)| ms).max().unwrap_or(0), now);
         self.leaderships.on_applied(world.offset);
+        self.status.is_fenced =
+            is_fenced(world.config.node_id, world) || monitors.answers().any(|(_, answer)| answer.is_sender_fenced);
 
         let mut outcomes = Vec::new();
         let is_peer_slow = |(target, answer): (Target, &Answer)| {
@@ -282,6 +284,16 @@ impl Health {
         self.leaderships.any_own(topic_id)
     }
 
+    /// Whether a peer knows of a successor that leads the partition in place of this broker.
+    pub fn is_replaced(&self, key: PartitionKey) -> bool {
+        self.leaderships.is_own(key)
+    }
+
+    /// Whether this broker may be missing changes of the metadata.
+    pub fn is_cut_off(&self, world: &World<'_>) -> bool {
+        world.has_lost_controller() || self.leaderships.own(world.now).next().is_some()
+    }
+
     /// Returns `None` if this node does not take part.
     pub fn answer(
         &self,
@@ -299,6 +311,7 @@ impl Health {
                 .filter(|(_, ms)| *ms >= NOTABLE_MS)
                 .collect(),
             lost: self.leaderships.of_sender(probe),
+            is_sender_fenced: world.offset > probe.offset && is_fenced(probe.sender, world),
         })
     }
 
@@ -350,14 +363,19 @@ impl Health {
         }
     }
 
-    pub fn status(&self) -> HealthStatus {
+    pub fn status(&self, world: &World<'_>) -> HealthStatus {
         let distinct = |brokers: &mut dyn Iterator<Item = NodeId>| brokers.collect::<BTreeSet<NodeId>>().len();
         HealthStatus {
+            has_lost_controller: world.has_lost_controller(),
             suspected_brokers: distinct(&mut self.observations.iter().map(|observation| observation.broker)),
             evacuated_brokers: distinct(&mut self.peers.evacuated.iter().map(|(broker, _)| *broker)),
             ..self.status
         }
     }
+}
+
+fn is_fenced(broker: NodeId, world: &World<'_>) -> bool {
+    world.image.brokers.get(&broker).is_none_or(|broker| broker.fenced)
 }
 
 fn has_explicit_quorum_timeout(config: &NodeConfig) -> bool {

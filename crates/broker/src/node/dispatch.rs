@@ -148,8 +148,14 @@ impl Node {
         results: crate::replicas::ReadResults,
         now: Now,
     ) {
-        let handled =
-            list_offsets::handle(call!(self, cx, now), body, Some(results), &mut self.replicas, &mut self.holds);
+        let handled = list_offsets::handle(
+            call!(self, cx, now),
+            body,
+            Some(results),
+            &mut self.replicas,
+            &mut self.holds,
+            &self.health,
+        );
         self.finish(cx.reply, handled);
     }
 
@@ -263,7 +269,7 @@ impl Node {
                 let is_controller = call.world.is_active_controller;
                 let of_controller =
                     |key| if is_controller { Some((0, i16::MAX)) } else { self.links.lock().of_controller(key) };
-                api_versions::handle(call, body, &of_controller, gateway, &self.quorum)
+                api_versions::handle(call, body, &of_controller, gateway, &self.quorum, &self.health)
             }
             ApiKey::SaslHandshake => sasl::handshake(call, body, gateway),
             ApiKey::Metadata => {
@@ -279,7 +285,7 @@ impl Node {
                     Ok(Reply::Later)
                 }
             },
-            ApiKey::ListOffsets => list_offsets::handle(call, body, None, replicas, holds),
+            ApiKey::ListOffsets => list_offsets::handle(call, body, None, replicas, holds, &self.health),
             ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas, holds),
             ApiKey::DeleteRecords => delete_records::handle(call, body, replicas, gateway, holds),
             ApiKey::DescribeProducers => transactions::describe_producers(call, body, replicas, holds),

@@ -26,6 +26,7 @@ impl Node {
             streams_rebalances: self.coordinators.streams_rebalances,
             ..self.replicas.status(broker, &self.config)
         });
+        let world = world!(self, self.recorder.last_turn());
         NodeStatus {
             node_id: self.config.node_id.0,
             broker,
@@ -35,9 +36,9 @@ impl Node {
             partitions_awaiting_recovery: self.controller.partitions_awaiting_recovery(),
             metadata_offset: self.quorum.applied().0,
             connections: self.gateway.connection_count(),
-            health: self.health.status(),
+            health: self.health.status(&world),
             memory: self.memory_shares(),
-            mirrors: self.mirrors.status(&self.replicas, &world!(self, self.recorder.last_turn())),
+            mirrors: self.mirrors.status(&self.replicas, &world),
         }
     }
 

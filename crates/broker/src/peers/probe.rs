@@ -25,6 +25,8 @@ pub(crate) struct Answer {
     pub disk_delays: Vec<(Uuid, i64)>,
     /// The partitions that the sender has stopped leading after its offset, each with the offset of that change.
     pub lost: Vec<(PartitionKey, Offset)>,
+    /// The answering node has applied more of the metadata log than the sender, and finds the sender fenced or unregistered.
+    pub is_sender_fenced: bool,
 }
 
 impl Probe {
@@ -67,6 +69,7 @@ impl Answer {
             w.i32(key.partition);
             w.i64(offset.0);
         });
+        w.bool(self.is_sender_fenced);
         ApiVersionsResponse { unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)), ..Default::default() }
     }
 
@@ -79,6 +82,8 @@ impl Answer {
             silent_ms: read_duration(r).ok()?,
             disk_delays: read_list(r, |r| Ok(Some((r.uuid()?, read_duration(r)?)))).ok()?,
             lost: read_list(r, |r| Ok(Some((PartitionKey::new(r.uuid()?, r.i32()?), Offset(r.i64()?))))).ok()?,
+            // The answer of an older release ends before this field.
+            is_sender_fenced: r.bool().unwrap_or(false),
         })
     }
 }

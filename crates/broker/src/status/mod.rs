@@ -38,6 +38,10 @@ pub struct NodeStatus {
 /// The state of self-healing. The counters start with the process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HealthStatus {
+    /// This broker's heartbeats get no response.
+    pub has_lost_controller: bool,
+    /// This broker's metadata, or the newer ones of a peer, show it as fenced.
+    pub is_fenced: bool,
     /// Other brokers that this broker finds silent or slow.
     pub suspected_brokers: usize,
     /// Brokers that an evacuation keeps out of ISRs.
@@ -360,10 +364,16 @@ impl BrokerStatus {
 }
 
 impl NodeStatus {
+    /// Whether a broker that has served clients was fenced since, and cannot return because no controller answers it.
+    pub fn is_fenced_and_cut_off(&self) -> bool {
+        let has_served = self.broker.as_ref().is_some_and(|broker| broker.state == State::Running);
+        has_served && self.health.has_lost_controller && self.health.is_fenced
+    }
+
     /// Whether the node serves all requests: a broker is unfenced, and a controller knows the quorum leader.
     pub fn is_ready(&self) -> bool {
         match &self.broker {
-            Some(broker) => broker.state == State::Running,
+            Some(broker) => broker.state == State::Running && !self.is_fenced_and_cut_off(),
             None => self.quorum.leader.is_some() && self.quorum.high_watermark >= 0,
         }
     }

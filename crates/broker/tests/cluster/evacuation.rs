@@ -106,3 +106,28 @@ fn a_broker_that_does_not_take_part_is_not_accused() {
     cluster.run(500);
     assert_eq!(cluster.pause_for(sick, 2_000, key).leader, sick);
 }
+
+#[test]
+fn a_replaced_leader_without_the_controller_reports_no_offsets() {
+    use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+
+    let (mut cluster, key, old) = cluster_with_leader("", &[]);
+    let list = |cluster: &mut Cluster| {
+        let partition = ListOffsetsPartition { partition_index: key.partition, timestamp: -1, ..Default::default() };
+        let topics = vec![ListOffsetsTopic { name: "t".into(), partitions: vec![partition], ..Default::default() }];
+        let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
+        let bytes = cluster.ask(old, ApiKey::ListOffsets, 7, &request);
+        let (_, response) = decode_response::<ListOffsetsRequest<'_>>(&bytes, 7).expect("decodes");
+        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
+    };
+    for other in [1, 2, 3].into_iter().filter(|other| *other != old) {
+        cluster.set_route(old, other, testing::Route::SlowController(600_000));
+    }
+    cluster.run(1_000);
+    assert_eq!(list(&mut cluster), ErrorCode::None);
+    cluster.run(30_000);
+    let node = cluster.node(old).expect("it runs");
+    assert_eq!(node.image().partition(key.topic_id, key.partition).expect("exists").leader, NodeId(old));
+    assert!(!node.status().is_ready());
+    assert_eq!(list(&mut cluster), ErrorCode::NotLeaderOrFollower);
+}

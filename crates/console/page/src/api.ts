@@ -1,6 +1,6 @@
 // Requests to /api/v1. The paths are relative, so that the page also works below a proxy's path.
 
-import { setConnection } from "./header";
+import { setConnection, setOutdated } from "./header";
 import { Parameters, target } from "./route";
 
 const API = "api/v1/";
@@ -35,6 +35,8 @@ async function request<T>(path: string, init: RequestInit): Promise<T> {
   setConnection(response && body ? "reachable" : "lost");
   if (!response || !body) throw new ApiError("this node does not answer", 0);
   if (!response.ok) throw new ApiError((body as { error?: string }).error ?? response.statusText, response.status);
+  // The visitor's data come from no broker.
+  if (path !== "visitor") setOutdated(body);
   return body as T;
 }
 
@@ -96,8 +98,9 @@ export function live<T>(queries: Record<keyof T & string, string>, signal: Abort
     };
     for (const name of Object.keys(queries)) {
       stream.addEventListener(name, (event: MessageEvent<string>) => {
-        const value = JSON.parse(event.data) as { error?: string; status: number };
+        const value = JSON.parse(event.data) as { error?: string; status: number; may_be_outdated?: boolean };
         lastEventAt = Date.now();
+        if (!value.error) setOutdated(value);
         // The last value stays while the cluster fails, but not once its subject is gone.
         results[name] = value.error ? { value: value.status >= 500 ? results[name].value : undefined, error: new ApiError(value.error, value.status) } : { value };
         draw();

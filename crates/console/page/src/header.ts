@@ -9,6 +9,13 @@ type Connection = "reachable" | "live" | "lost";
 export const visitor: Visitor = { user: null, may_write: false, node: null };
 const pages = new Map<number, string>();
 let connection: Connection = "reachable";
+let mayBeOutdated = false;
+
+/** Notes whether a result comes from a broker that is cut off from the cluster. */
+export function setOutdated(result: { may_be_outdated?: boolean }): void {
+  mayBeOutdated = result.may_be_outdated === true;
+  render();
+}
 
 export function setConnection(state: Connection): void {
   if (state !== "reachable" || connection !== "live") connection = state;
@@ -34,7 +41,10 @@ function render(): void {
     visitor.user && h("span", { class: "user" }, visitor.user),
     visitor.node !== null && h("span", { class: "served" }, `node ${visitor.node}`),
     others.length > 0 && h("span", { class: "peers" }, "also on", links("", 6)));
+  const elsewhere = others.length > 0 && [" Continue on", links("node\u00a0", 20)];
   update(document.getElementById("banner")!, connection === "lost" && h("p", { class: "notice bad" },
     h("strong", {}, visitor.node === null ? "This node does not answer." : `Node ${visitor.node}, which serves this page, does not answer.`),
-    " The data below is no longer current.", others.length > 0 && [" Continue on", links("node\u00a0", 20)]));
+    " The data below is no longer current.", elsewhere),
+  connection !== "lost" && mayBeOutdated && h("p", { class: "notice bad" },
+    h("strong", {}, "This node has lost the controller, and other brokers do not answer."), " The data below may be outdated.", elsewhere));
 }

@@ -26,6 +26,9 @@ fn readiness(status: &NodeStatus, is_stopping: bool, route: Route) -> Reply {
         }
         // Strimzi's probe expects 204, and Kubernetes accepts any 2xx.
         _ if status.is_ready() && route == Route::StrimziReady => Reply::text(204, ""),
+        _ if status.is_ready() && status.health.has_lost_controller => {
+            Reply::text(200, "ready, but no controller answers this broker\n")
+        }
         Some(broker) if status.is_ready() && broker.offline_dirs > 0 => {
             let count = broker.offline_dirs;
             Reply::text(200, format!("ready, without {count} of its log directories: see its log\n"))
@@ -36,6 +39,7 @@ fn readiness(status: &NodeStatus, is_stopping: bool, route: Route) -> Reply {
             Reply::text(200, format!("ready, but clients wait for topics that cannot be created\n{missing}"))
         }
         _ if status.is_ready() => Reply::text(200, "ready\n"),
+        _ if status.is_fenced_and_cut_off() => Reply::text(503, "the broker is fenced, and no controller answers it\n"),
         Some(broker) => Reply::text(503, format!("the broker is {:?}\n", broker.state)),
         None => Reply::text(503, "the metadata quorum has no leader yet\n"),
     }

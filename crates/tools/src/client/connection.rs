@@ -7,12 +7,14 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use chronicle::CUT_OFF_TAG;
 use credentials::LoginError;
 use protocol::api::ApiKey;
 use protocol::codec::Request;
 use protocol::error::ErrorCode;
 use protocol::header::{decode_response, encode_request};
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse, SaslAuthenticateRequest, SaslHandshakeRequest};
+use protocol::wire::UnknownTags;
 use security::sasl::Login;
 
 use super::security::Security;
@@ -134,12 +136,16 @@ pub struct Connection {
     pub has_answered: bool,
     /// When to replace the connection: shortly before its SASL session expires (KIP-368).
     ends: Option<Instant>,
+    /// Whether the broker is cut off from the metadata log, and when it said so. Apache Kafka does not say.
+    cut_off: Option<(bool, Instant)>,
     /// This judges the responses of [`Connection::call`].
     meter: Option<(Arc<dyn ResponseMeter>, Reservation)>,
 }
 
 /// A new connection takes over after this fraction of the session lifetime.
 const SESSION_USED: f64 = 0.85;
+/// A broker's report on its contact with the controller is valid for this long.
+const CONTACT_VALID: Duration = Duration::from_secs(1);
 
 impl Connection {
     /// Connects, learns the broker's versions, and logs in.
@@ -175,6 +181,7 @@ impl Connection {
             versions: Versions::default(),
             has_answered: false,
             ends: None,
+            cut_off: None,
             meter: None,
         };
         connection.negotiate(expected, deadline)?;
@@ -257,6 +264,14 @@ impl Connection {
         self.ends.is_some_and(|ends| Instant::now() >= ends)
     }
 
+    /// Returns whether the broker may be missing changes of the metadata. No request may be in flight.
+    pub(super) fn is_cut_off(&mut self, deadline: Instant) -> Result<bool, ClientError> {
+        if self.cut_off.is_some_and(|(_, at)| at.elapsed() >= CONTACT_VALID) {
+            self.negotiate(None, deadline)?;
+        }
+        Ok(self.cut_off.is_some_and(|(is_cut_off, _)| is_cut_off))
+    }
+
     /// KIP-511: a broker that lacks our ApiVersions version sends a version 0 response that lists its own.
     fn negotiate(&mut self, expected: Option<(&str, i32)>, deadline: Instant) -> Result<(), ClientError> {
         let request = |version: i16| ApiVersionsRequest {
@@ -272,7 +287,10 @@ impl Connection {
             },
             cluster_id: expected.map(|(cluster_id, _)| cluster_id.into()),
             node_id: expected.map_or(-1, |(_, node_id)| node_id),
-            ..Default::default()
+            unknown_tags: match version >= ApiVersionsRequest::CLIENT_SOFTWARE_NAME_SINCE {
+                true => UnknownTags::one(CUT_OFF_TAG, &[]),
+                false => UnknownTags::default(),
+            },
         };
         let mut version = *ApiKey::ApiVersions.versions().end();
         loop {
@@ -284,6 +302,7 @@ impl Connection {
                 .map_err(|error| ClientError::Malformed(format!("the answer to ApiVersions is broken: {error}")))?;
             let keys = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
             self.versions = Versions(keys);
+            self.cut_off = response.unknown_tags.get(CUT_OFF_TAG).map(|byte| (byte == [1], Instant::now()));
             match ErrorCode::from_i16(response.error_code) {
                 ErrorCode::None => return Ok(()),
                 ErrorCode::UnsupportedVersion if version > 0 => {

@@ -169,6 +169,14 @@ impl Client {
         Ok(())
     }
 
+    /// Returns the cluster id and the brokers as one node knows them.
+    pub(super) fn brokers_known_to(&mut self, id: i32) -> Result<Metadata, ClientError> {
+        let answer = self.once(Target::Broker(id), |version| request(Topics::None, false, version))?;
+        let mut metadata = Metadata::default();
+        metadata.update(&answer.get()?);
+        Ok(metadata)
+    }
+
     /// Like `refresh`, without retries.
     pub fn refresh_once(&mut self, topics: Topics<'_>, create: bool) -> Result<(), ClientError> {
         let answer = self.once(Target::Any, |version| request(topics, create, version))?;

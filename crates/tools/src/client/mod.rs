@@ -65,6 +65,7 @@ use error::not_enabled;
 pub use error::{ClientError, exception_class, not_of_controllers};
 pub use list_offsets::OffsetQuery;
 pub use metadata::{Broker, Metadata, Partition, Topic, Topics};
+use reach::Detour;
 pub use reassign::Cancellation;
 pub use recordings::{MissingRecording, Recordings};
 pub use security::Security;
@@ -88,6 +89,8 @@ pub struct Settings {
     pub client_id: String,
     /// The client's name in warnings on stderr, in Kafka's log format. `None` suppresses the warnings.
     pub warn_as: Option<String>,
+    /// Whether the client says on stderr that its metadata may be outdated.
+    pub warns_if_outdated: bool,
     pub connect_timeout: Duration,
     pub request_timeout: Duration,
     /// How long a call may take with all its attempts.
@@ -108,6 +111,7 @@ impl Settings {
             meter: None,
             client_id: client_id.to_owned(),
             warn_as: None,
+            warns_if_outdated: false,
             connect_timeout: connection_timeout(),
             request_timeout: Duration::from_secs(30),
             api_timeout: Duration::from_secs(60),
@@ -121,6 +125,7 @@ impl Settings {
         let client_id = props.get("client.id").unwrap_or("adminclient-1");
         let mut settings = Settings::new(bootstrap, client_id)?;
         settings.warn_as = Some(format!("AdminClient clientId={client_id}"));
+        settings.warns_if_outdated = true;
         settings.apply(props)?;
         Ok(settings)
     }
@@ -189,6 +194,8 @@ pub struct Client {
     next: usize,
     /// The broker that stopped answering last. Other brokers get the calls that any node can serve.
     suspect: Option<i32>,
+    /// The result of the last search for a broker in place of one that is cut off.
+    detour: Option<Detour>,
     /// The active controller, if the addresses are those of controllers.
     active: Option<i32>,
     /// When each warning was last printed, so that retries do not repeat it every second.
@@ -209,6 +216,7 @@ impl Client {
             connections,
             next: 0,
             suspect: None,
+            detour: None,
             active: None,
             warned,
             has_explained,
@@ -283,7 +291,7 @@ impl Client {
             Target::Any if self.settings.controllers && R::KEY != ApiKey::DescribeCluster => {
                 self.active_controller()?
             }
-            Target::Any => self.any()?,
+            Target::Any => self.informed_broker(Instant::now() + timeout)?,
             Target::Broker(id) => id,
         };
         let controllers = self.settings.controllers;
