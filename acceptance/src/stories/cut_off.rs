@@ -80,11 +80,16 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     at(2, "why t", "")?.good()?.has("out of sync: 2")?;
     at(2, "why later", "")?.good()?;
 
+    // All brokers are cut off now, but the others know more.
+    cluster.freeze(1, true)?;
+    std::thread::sleep(Duration::from_secs(6));
+    at(2, "topics --list", "")?.good()?.has("later")?;
+
     [3, 4].into_iter().try_for_each(|id| cluster.freeze(id, true))?;
     let said = at(2, "topics --list", "")?;
     expect(said.stderr.contains("may be outdated"), || said.complaint("it should warn of old metadata"))?;
     at(2, "why later", "")?.code_is(2)?;
-    [3, 4].into_iter().try_for_each(|id| cluster.freeze(id, false))?;
+    [1, 3, 4].into_iter().try_for_each(|id| cluster.freeze(id, false))?;
     cluster.done();
     Ok(())
 }

@@ -26,6 +26,20 @@ impl EventKind {
             || matches!(self, EventKind::DirectoryUnconfirmed { .. } | EventKind::LogsOrphaned { .. })
             || matches!(self, EventKind::MirrorCondition { .. })
     }
+
+    /// Whether this is a condition that only a partition's leader or a coordinator reports.
+    pub fn is_condition_of_leader(&self) -> bool {
+        use EventKind::*;
+        matches!(self, UnderMinIsr { .. } | PartitionEnd { .. } | BlockingTransaction { .. } | OpenTransaction { .. })
+            || matches!(
+                self,
+                GroupState { .. } | GroupOffset { .. } | StreamsGroupNotReady { .. } | RecordsInFlight { .. }
+            )
+            || matches!(
+                self,
+                IdleThrottle { .. } | ThrottledMove { .. } | ShortFollower { .. } | MirrorCondition { .. }
+            )
+    }
 }
 
 /// Returns a sentence for each current problem of the subject, the most serious first. The last one says if nodes have

@@ -60,6 +60,9 @@ impl From<ClientError> for ApiError {
     }
 }
 
+pub const OUTDATED: &str =
+    "This node has lost the controller and other brokers do not answer, so this may be outdated.";
+
 /// One request's connections to the cluster. A live view reuses them for every query.
 pub struct Session {
     pub client: Client,
@@ -90,6 +93,14 @@ impl Session {
             shared: self.shared.clone(),
             user: self.user.clone(),
             ..*self
+        }
+    }
+
+    /// Adds a caveat to an error message if the metadata may be outdated.
+    pub fn qualify(&self, message: String) -> String {
+        match self.client.may_be_outdated() {
+            true => format!("{}. {OUTDATED}", message.trim_end_matches('.')),
+            false => message,
         }
     }
 
@@ -155,6 +166,7 @@ pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Opt
     for client in session.node_clients.values_mut().chain([&mut session.client]) {
         client.metadata.topics.clear();
     }
+    let result = result.map_err(|error| ApiError { message: session.qualify(error.message), ..error });
     let Some(mut json) = session.memory.end_query().map_or(result, Err)? else { return Ok(None) };
     if session.client.may_be_outdated()
         && let Some(object) = json.as_object_mut()

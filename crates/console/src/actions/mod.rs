@@ -134,6 +134,7 @@ pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response
     let mut action = Action { session, request, is_dry_run, report, changes, change_count: 0, warnings };
     match route(&mut action, path) {
         Ok(summary) => {
+            action.warnings.extend(action.session.client.may_be_outdated().then(|| crate::api::OUTDATED.to_owned()));
             let mut report = action.report;
             (report["summary"], report["warnings"]) = (summary.into(), action.warnings.into());
             (report["changes"], report["change_count"]) = (action.changes.into(), action.change_count.into());
@@ -144,7 +145,7 @@ pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response
             "502 Bad Gateway",
             &format!("{}. The change may have been made, or may still take effect.", why.trim_end_matches('.')),
         ),
-        Err(ActionError(status, why)) => Response::error(status, &why),
+        Err(ActionError(status, why)) => Response::error(status, &action.session.qualify(why)),
     }
 }
 

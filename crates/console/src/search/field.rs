@@ -45,7 +45,7 @@ impl FieldCondition {
             return Err(PATH);
         }
         let parts = path.trim().trim_start_matches("$.").trim_start_matches("$[").split(['.', '[', ']']);
-        let parts = parts.filter(|part| !matches!(*part, "" | "*")).map(|part| part.trim_matches(['"', '\'']));
+        let parts = parts.filter(|part| !part.is_empty()).map(|part| part.trim_matches(['"', '\'']));
         let (path, value) = (parts.map(str::to_owned).collect::<Vec<_>>(), value.trim());
         if path.is_empty() {
             return Err(FORM);
@@ -60,7 +60,9 @@ impl FieldCondition {
             }
             Some(Value::Number(_)) if wanted.len() > EXACT_DIGITS => &wanted,
             // The record may spell the value differently.
-            Some(_) => path.iter().find(|name| name.parse::<usize>().is_err()).map_or("", String::as_str),
+            Some(_) => {
+                path.iter().find(|name| *name != "*" && name.parse::<usize>().is_err()).map_or("", String::as_str)
+            }
         };
         let needle = Finder::new(needle).into_owned();
         Ok(FieldCondition { source: text.to_owned(), path, is_negated, wanted, literal, needle })
@@ -90,6 +92,12 @@ impl FieldCondition {
         let index = path.first().and_then(|name| name.parse::<usize>().ok());
         match (value, path, index) {
             (Value::Array(items), [_, rest @ ..], Some(index)) => self.compare(items.get(index)?, rest, has_needle),
+            (Value::Array(items), [any, rest @ ..], _) if any == "*" => {
+                items.iter().filter_map(|item| self.compare(item, rest, has_needle)).max()
+            }
+            (Value::Object(fields), [any, rest @ ..], _) if any == "*" => {
+                fields.values().filter_map(|inner| self.compare(inner, rest, has_needle)).max()
+            }
             (Value::Array(items), ..) => {
                 let whole = path.is_empty().then(|| self.literal.as_ref() == Some(value));
                 items.iter().map(|item| self.compare(item, path, has_needle)).fold(whole, Option::max)
@@ -158,6 +166,12 @@ mod tests {
             items.sku=A; missing=null; missing!=1; name != "Müller"; items.sku!=B-1; price!=1"#;
         for condition in others.split(';') {
             assert_eq!(is_in(condition, json), Ok(false), "{condition}");
+        }
+        for (condition, is_match) in
+            [("prices.*.amount=5", true), ("g[*][0]=3", true), ("g[*][0]=2", false), ("*.id=7", false)]
+        {
+            let json = br#"{"id":7,"prices":{"eu":{"amount":5}},"g":[[1,2],[3]]}"#;
+            assert_eq!(is_in(condition, json), Ok(is_match), "{condition}");
         }
         assert_eq!(is_in("name=Jürgen", b"\xef\xbb\xbf{\"name\":\"J\xfcrgen\"}"), Ok(true));
     }

@@ -136,8 +136,8 @@ pub struct Connection {
     pub has_answered: bool,
     /// When to replace the connection: shortly before its SASL session expires (KIP-368).
     ends: Option<Instant>,
-    /// Whether the broker is cut off from the metadata log, and when it said so. Apache Kafka does not say.
-    cut_off: Option<(bool, Instant)>,
+    /// The result of [`Connection::cut_off_at`], and when the broker said so. Apache Kafka does not say.
+    cut_off: Option<(Option<i64>, Instant)>,
     /// This judges the responses of [`Connection::call`].
     meter: Option<(Arc<dyn ResponseMeter>, Reservation)>,
 }
@@ -264,12 +264,12 @@ impl Connection {
         self.ends.is_some_and(|ends| Instant::now() >= ends)
     }
 
-    /// Returns whether the broker may be missing changes of the metadata. No request may be in flight.
-    pub(super) fn is_cut_off(&mut self, deadline: Instant) -> Result<bool, ClientError> {
+    /// Returns the broker's last metadata offset if it may be missing later ones. No request may be in flight.
+    pub(super) fn cut_off_at(&mut self, deadline: Instant) -> Result<Option<i64>, ClientError> {
         if self.cut_off.is_some_and(|(_, at)| at.elapsed() >= CONTACT_VALID) {
             self.negotiate(None, deadline)?;
         }
-        Ok(self.cut_off.is_some_and(|(is_cut_off, _)| is_cut_off))
+        Ok(self.cut_off.and_then(|(offset, _)| offset))
     }
 
     /// KIP-511: a broker that lacks our ApiVersions version sends a version 0 response that lists its own.
@@ -302,7 +302,8 @@ impl Connection {
                 .map_err(|error| ClientError::Malformed(format!("the answer to ApiVersions is broken: {error}")))?;
             let keys = response.api_keys.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
             self.versions = Versions(keys);
-            self.cut_off = response.unknown_tags.get(CUT_OFF_TAG).map(|byte| (byte == [1], Instant::now()));
+            let offset = |byte: &[u8]| (byte == [1]).then_some(response.finalized_features_epoch);
+            self.cut_off = response.unknown_tags.get(CUT_OFF_TAG).map(|byte| (offset(byte), Instant::now()));
             match ErrorCode::from_i16(response.error_code) {
                 ErrorCode::None => return Ok(()),
                 ErrorCode::UnsupportedVersion if version > 0 => {

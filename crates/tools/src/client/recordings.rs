@@ -48,7 +48,11 @@ pub struct Recordings {
 
 impl Recordings {
     /// Adds a recording unless its node has answered by another way. `asked_ms` is a time before its request was sent.
-    fn add(&mut self, recording: Recording, asked_ms: i64) {
+    fn add(&mut self, mut recording: Recording, asked_ms: i64) {
+        // A fenced broker that is cut off does not know that it has successors.
+        if self.nodes.iter().any(|node| node.id == recording.node && node.fenced) {
+            recording.events.retain(|event| !event.kind.is_condition_of_leader());
+        }
         if self.told.iter().all(|other| other.node != recording.node) {
             let offset_ms = chronicle::clocks::offset_ms(&recording, asked_ms..=wall_ms());
             self.clock_offsets_ms.extend(offset_ms.map(|ms| (recording.node, ms)));
