@@ -144,9 +144,9 @@ pub fn page(results: &Results, previous: &str) -> String {
     let mut out = HEAD.to_owned();
     let _ = write!(
         out,
-        "\nThe three nodes and the clients shared {}.\n\n\
+        "\nThe three nodes and the clients shared one machine.\n{}\n\n\
          ![Zwirn beside Apache Kafka](benchmarks-kafka.svg)\n\n",
-        results.machine("workloads")
+        results.setup("workloads")
     );
     if super::plot::has_floor(results) {
         out += "![Zwirn beside the floor](benchmarks-floor.svg)\n\n";
@@ -186,8 +186,8 @@ fn sustained(results: &Results) -> String {
         str::to_owned,
         &["`", "rate", "p50", "p99 ", "p99.9", "longest", "CPU", "most", "un", "from"],
     );
-    let machine = results.machine("sustained");
-    format!("{SUSTAINED}\n{table}\n`cargo xtask bench sustained --write` ran on {date}.\nThe machine had {machine}.\n")
+    let setup = results.setup("sustained");
+    format!("{SUSTAINED}\n{table}\n`cargo xtask bench sustained --write` ran on {date}.\n{setup}\n")
 }
 
 /// Formats a column for each run. `order` has the prefixes of the rows.
@@ -219,7 +219,7 @@ fn processors(results: &Results) -> String {
         let [kafka, zwirn] = speeds(cores).map(|figures| number(figures.map(|(speed, _)| speed)));
         let _ = writeln!(out, "| {cores} | {kafka} | {zwirn} | {gain} |");
     }
-    out + &format!("\n`{command}` ran on {date}.\nThe machine had {}.\n", results.machine("cores"))
+    out + &format!("\n`{command}` ran on {date}.\n{}\n", results.setup("cores"))
 }
 
 /// Formats the results of `bench threads`.
@@ -243,9 +243,9 @@ fn shared_node(results: &Results) -> Option<String> {
         "{out}\nWith a sleep of 1 ms in every append, under the replica's lock, and requests to 1,000 partitions in random order,\none thread makes {one:.0} appends a second and \
          {SLEEPING_THREADS} threads make {many:.0}, which is\n{:.1} times as many. The goal is 24. The figure tests the locks' independence, and says \
          nothing about caches or the kernel. **Nobody has measured more\nthan two cores.** This command and `bench cores` use all \
-         processors of a larger machine.\n\n`{command}` ran on {date}.\nThe machine had {}.\n",
+         processors of a larger machine.\n\n`{command}` ran on {date}.\n{}\n",
         many / one,
-        results.machine("threads")
+        results.setup("threads")
     ))
 }
 
@@ -253,9 +253,9 @@ fn shared_node(results: &Results) -> Option<String> {
 fn encryption(results: &Results) -> String {
     let Some((TlsCost { plain, encrypted, aes }, date)) = results.tls() else { return String::new() };
     format!(
-        "{TLS}| {plain:.2} | {encrypted:.2} | {aes:.2} | {:.2}x |\n\n`cargo xtask bench tls --write` ran on {date}.\nThe machine had {}.\n",
+        "{TLS}| {plain:.2} | {encrypted:.2} | {aes:.2} | {:.2}x |\n\n`cargo xtask bench tls --write` ran on {date}.\n{}\n",
         (encrypted - aes) / plain,
-        results.machine("tls")
+        results.setup("tls")
     )
 }
 
@@ -264,11 +264,7 @@ fn many(results: &Results) -> String {
     let Some((runs, date)) = results.scale() else { return String::new() };
     let table = table_of_runs(runs, |run| run.trim().replacen(' ', " partitions, ", 1), SCALE_ORDER);
     let mut out = format!("{MANY}\n{table}");
-    let _ = writeln!(
-        out,
-        "\n`cargo xtask bench scale --write` ran on {date}.\nThe machine had {}.",
-        results.machine("scale")
-    );
+    let _ = writeln!(out, "\n`cargo xtask bench scale --write` ran on {date}.\n{}", results.setup("scale"));
     out + LARGER
 }
 
@@ -289,11 +285,7 @@ fn killed_broker(results: &Results) -> String {
         let (what, client) = (row.what.replace(", 1 partitions", ", 1 partition"), row.client);
         let _ = writeln!(out, "| {what} | {client} | {} | {} |", shown(row.kafka), shown(row.zwirn));
     }
-    let _ = writeln!(
-        out,
-        "\n`cargo xtask bench failover --write` ran on {date}.\nThe machine had {}.",
-        results.machine("failover")
-    );
+    let _ = writeln!(out, "\n`cargo xtask bench failover --write` ran on {date}.\n{}", results.setup("failover"));
     out
 }
 

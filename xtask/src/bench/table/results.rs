@@ -13,7 +13,7 @@ use super::super::{failover, figures as scale};
 use super::subject::Peer;
 use super::workloads::{Figure, Workload};
 
-/// The sections of the page. Each names the machine that it was measured on.
+/// The sections of the page. Each names the machine and the commit that it has measured.
 pub struct Results(Value);
 
 /// The cost of a broker's kills for one client.
@@ -67,17 +67,31 @@ fn this_machine() -> Result<String, String> {
     ))
 }
 
+/// Names the last commit that changed the binary's sources.
+fn this_build() -> Result<String, String> {
+    let git = |args: &[&str]| {
+        let mut git = Command::new("git");
+        git.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).args(args).args(["--", "crates", "Cargo.*"]);
+        process::output(git).map(|text| text.trim().to_owned())
+    };
+    Ok(match (std::env::var_os("ZWIRN_BINARY"), git(&["log", "-1", "--format=%h", "--abbrev=8"])) {
+        (None, Ok(commit)) if git(&["status", "--porcelain"])?.is_empty() => format!("commit {commit}"),
+        (None, Ok(commit)) => format!("commit {commit} with local changes"),
+        _ => "unknown sources".to_owned(),
+    })
+}
+
 impl Results {
     pub fn read(dir: &Path) -> Results {
         let text = std::fs::read_to_string(dir.join("benchmarks.json")).unwrap_or_default();
         Results(serde_json::from_str(&text).unwrap_or_else(|_| json!({})))
     }
 
-    /// Prepares a section for new figures. It loses those of another machine, which cannot be compared with them.
+    /// Prepares a section for new figures. It loses those of another machine or build, which cannot be compared with them.
     fn open_section(&mut self, section: &str) -> Result<(), String> {
-        let machine = this_machine()?;
-        if self.machine(section) != machine {
-            self.0[section] = json!({ "machine": machine });
+        let (machine, build) = (this_machine()?, this_build()?);
+        if self.0[section]["machine"] != machine || self.0[section]["build"] != build {
+            self.0[section] = json!({ "machine": machine, "build": build });
         }
         Ok(())
     }
@@ -233,8 +247,11 @@ impl Results {
         format!("{:#}\n", self.0)
     }
 
-    pub fn machine(&self, section: &str) -> &str {
-        self.0[section]["machine"].as_str().unwrap_or_default()
+    /// Returns the sentences that name a section's machine and build.
+    pub fn setup(&self, section: &str) -> String {
+        let field = |name: &str| self.0[section][name].as_str();
+        let build = field("build").map(|build| format!(" Zwirn was built from {build}."));
+        format!("The machine had {}.{}", field("machine").unwrap_or_default(), build.unwrap_or_default())
     }
 
     /// Returns the command and date of the workload's measurement.

@@ -58,14 +58,14 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "steady",
         what: "RF=3, acks=all, 1 KB records in batches of 64 KiB, 50 MB/s to 6 partitions",
-        figures: &[less(CPU, "s/GB", Some(1.4)), less(ACK_P99, "ms", None)],
+        figures: &[less(CPU, "s/GB", Some(1.2)), less(ACK_P99, "ms", None)],
         rate: Some(50),
         kind: Kind::Load("--partitions 6 --connections 6 --batch 65536"),
     },
     Workload {
         name: "linger",
         what: "RF=3, acks=all, 20,000 records/s to 3 partitions, in the batches that linger.ms=5 makes of them",
-        figures: &[less(CPU, "s/GB", Some(1.5)), less(ACK_P99, "ms", None)],
+        figures: &[less(CPU, "s/GB", Some(1.35)), less(ACK_P99, "ms", None)],
         rate: Some(20),
         kind: Kind::Load("--partitions 3 --connections 3 --batch 34000"),
     },
@@ -86,7 +86,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "readers",
         what: "as steady with 25 MB/s, and 8 consumers that each read everything as it comes",
-        figures: &[less(CPU, "s/GB delivered", Some(1.3))],
+        figures: &[less(CPU, "s/GB delivered", Some(1.25))],
         rate: Some(25),
         kind: Kind::Load("--partitions 6 --connections 6 --batch 65536 --readers 8"),
     },
@@ -116,7 +116,7 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "single",
         what: "RF=3, acks=all, one record of 1 KB a request, 4,000 requests/s to 1,000 partitions over 50 connections",
-        figures: &[less(CPU, "us/request", Some(1.8)), less(ACK_P99, "ms", None)],
+        figures: &[less(CPU, "us/request", Some(1.5)), less(ACK_P99, "ms", None)],
         rate: Some(4),
         kind: Kind::SharedTopic(1_000, "--connections 50 --batch 1000"),
     },
