@@ -168,10 +168,12 @@ pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Opt
     }
     let result = result.map_err(|error| ApiError { message: session.qualify(error.message), ..error });
     let Some(mut json) = session.memory.end_query().map_or(result, Err)? else { return Ok(None) };
-    if session.client.may_be_outdated()
-        && let Some(object) = json.as_object_mut()
-    {
-        object.insert("may_be_outdated".to_owned(), true.into());
+    if session.client.may_be_outdated() {
+        let rows = match &mut json {
+            Value::Array(rows) => &mut rows[..],
+            one => std::slice::from_mut(one),
+        };
+        rows.iter_mut().filter(|row| row.is_object()).for_each(|row| row["may_be_outdated"] = true.into());
     }
     match session.memory.account.lease(tree_bytes(&json)) {
         Ok(lease) => Ok(Some(LeasedJson { json, lease })),

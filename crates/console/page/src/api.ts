@@ -98,7 +98,7 @@ export function live<T>(queries: Record<keyof T & string, string>, signal: Abort
     };
     for (const name of Object.keys(queries)) {
       stream.addEventListener(name, (event: MessageEvent<string>) => {
-        const value = JSON.parse(event.data) as { error?: string; status: number; may_be_outdated?: boolean };
+        const value = JSON.parse(event.data) as { error?: string; status: number };
         lastEventAt = Date.now();
         if (!value.error) setOutdated(value);
         // The last value stays while the cluster fails, but not once its subject is gone.

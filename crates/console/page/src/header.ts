@@ -12,8 +12,9 @@ let connection: Connection = "reachable";
 let mayBeOutdated = false;
 
 /** Notes whether a result comes from a broker that is cut off from the cluster. */
-export function setOutdated(result: { may_be_outdated?: boolean }): void {
-  mayBeOutdated = result.may_be_outdated === true;
+export function setOutdated(result: object): void {
+  const first: { may_be_outdated?: boolean } | undefined = Array.isArray(result) ? result[0] : result;
+  if (first) mayBeOutdated = first.may_be_outdated === true;
   render();
 }
 

@@ -32,14 +32,17 @@ impl FieldCondition {
         let (path, value) = text.split_once('=').ok_or(FORM)?;
         let (path, is_negated) = path.trim().strip_suffix('!').map_or((path.trim(), false), |path| (path, true));
         let value = value.strip_prefix("==").or(value.strip_prefix('=')).unwrap_or(value);
-        if path.contains(['<', '>']) || path.ends_with(['~', '^', '*', ':', '$']) || value.starts_with(['~', '>']) {
+        let has_operator = path.ends_with(['~', '^', '*', ':', '$']) && !path.ends_with(".*");
+        if path.contains(['<', '>']) || has_operator || value.starts_with(['~', '>']) {
             return Err(OPERATOR);
         }
         let is_simple = |inside: &str| {
             let is_quoted = inside.starts_with(['"', '\'']) && !inside.contains(',');
             inside == "*" || is_quoted || inside.chars().all(|c| c.is_alphanumeric() || c == '_')
         };
+        let is_pattern = |part: &str| part.contains('*') && part != "*" && !part.starts_with(['"', '\'']);
         if path.contains("..")
+            || path.split(['.', '[', ']']).any(is_pattern)
             || !path.split('[').skip(1).all(|rest| rest.split_once(']').is_some_and(|(inside, _)| is_simple(inside)))
         {
             return Err(PATH);
@@ -167,9 +170,13 @@ mod tests {
         for condition in others.split(';') {
             assert_eq!(is_in(condition, json), Ok(false), "{condition}");
         }
-        for (condition, is_match) in
-            [("prices.*.amount=5", true), ("g[*][0]=3", true), ("g[*][0]=2", false), ("*.id=7", false)]
-        {
+        for (condition, is_match) in [
+            ("prices.*.amount=5", true),
+            ("prices.eu.*=5", true),
+            ("g[*][0]=3", true),
+            ("g[*][0]=2", false),
+            ("*.id=7", false),
+        ] {
             let json = br#"{"id":7,"prices":{"eu":{"amount":5}},"g":[[1,2],[3]]}"#;
             assert_eq!(is_in(condition, json), Ok(is_match), "{condition}");
         }
@@ -182,7 +189,15 @@ mod tests {
         {
             assert!(FieldCondition::parse(condition).is_err(), "{condition}");
         }
-        for condition in ["tags[-1]=b", "tags[0:2]=b", "tags[0,1]=b", "$..id=1", "items[?(@.qty==2)].sku=A"] {
+        for condition in [
+            "tags[-1]=b",
+            "tags[0:2]=b",
+            "tags[0,1]=b",
+            "$..id=1",
+            "o.**.sku=B",
+            "item*.sku=A",
+            "items[?(@.qty==2)].sku=A",
+        ] {
             assert_eq!(FieldCondition::parse(condition).err(), Some(PATH), "{condition}");
         }
     }

@@ -110,7 +110,10 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
             Err(error) if is_not_found(&error) && named.is_empty() => continue,
             Err(error) if is_not_found(&error) => return Err(format!("There is no group {}.", state.summary.name)),
             Err(error) => state.summary.gap = Some(error.to_string().trim_end_matches('.').to_owned()),
-            Ok(()) if client.may_be_outdated() => state.summary.gap = Some("its coordinator may be outdated".into()),
+            Ok(()) if client.may_be_outdated() => {
+                state.positions.values_mut().for_each(|position| *position = Position::Unavailable);
+                state.summary.gap = Some("its coordinator may be outdated".into());
+            }
             Ok(()) if !visibility.has_all_topics => state.summary.gap = Some("ACLs may hide topics from you".into()),
             Ok(()) if state.topics.is_empty() => state.summary.gap = Some("the group has no offsets".into()),
             Ok(()) => {}
