@@ -1,10 +1,14 @@
 //! Keeps what the gaps of a compacted log do not show: where they end once the topic is no longer compacted, so that a segment that is
 //! missing above them counts as damage, and which leader epochs begin in them.
 
+use std::io;
+
 use protocol::Offset;
+use protocol::records::BatchHeader;
 
 use crate::checkpoint::read_offset;
-use crate::{EpochEntry, Log, LogConfig, StorageError};
+use crate::writes::Write;
+use crate::{EpochEntry, Log, LogConfig};
 
 /// This file has [`Log::compacted_end`] as a decimal number, or nothing. Apache Kafka ignores it.
 pub(crate) const COMPACTED_END_FILE: &str = "zwirn-compacted-end";
@@ -51,14 +55,35 @@ impl Log {
         &entries[entries.partition_point(|entry| entry.start_offset < from)..]
     }
 
-    /// Takes the source's [`Log::epochs_for_copy`] after an append that has begun at `from`.
+    /// Takes the source's [`Log::epochs_for_copy`] before an append.
+    pub fn set_leaders_epochs(&mut self, source: Vec<EpochEntry>) {
+        self.epochs.of_source = source;
+    }
+
+    /// Records the source's epochs that begin before the end of `batches`, which are about to be appended.
     // DIFFERS: A Kafka replica that copies a compacted log starts each epoch at the first batch that is left. When it leads, a returning
     // replica keeps its abandoned records in the gap before that batch. Here the leader sends the true starts.
-    pub fn adopt_epoch_starts(&mut self, from: Offset, source: &[EpochEntry]) -> Result<(), StorageError> {
-        let (before, appended) = (self.epochs.entries().to_vec(), from.max(self.log_start)..self.next_offset);
-        let begun = source.iter().filter(|entry| appended.contains(&entry.start_offset));
-        begun.rev().for_each(|entry| self.epochs.restore(*entry));
-        if self.epochs.entries() == before { Ok(()) } else { self.epochs.save().map_err(|e| self.failed(e)) }
+    pub(crate) fn adopt_epoch_starts(&mut self, batches: &[BatchHeader]) -> io::Result<()> {
+        let source = std::mem::take(&mut self.epochs.of_source);
+        let Some(last) = batches.last().filter(|_| !source.is_empty()) else { return Ok(()) };
+        let mut epochs = self.epochs.clone();
+        batches
+            .iter()
+            .for_each(|batch| epochs.note(batch.partition_leader_epoch, batch.base_offset.max(self.log_start)));
+        let (of_batches, appended) =
+            (epochs.entries().to_vec(), self.next_offset.max(self.log_start)..last.next_offset());
+        source
+            .iter()
+            .filter(|entry| appended.contains(&entry.start_offset))
+            .rev()
+            .for_each(|entry| epochs.restore(*entry));
+        if epochs.entries() == of_batches {
+            return Ok(());
+        }
+        self.epochs = epochs;
+        self.epochs.save()?;
+        // A start after a kill cannot read these entries from the batches, so their file is replaced first.
+        self.writes.submit(Write::AwaitFile(self.epochs.path().to_owned()))
     }
 
     /// Call this once the log has its topic's cleanup policy.

@@ -39,6 +39,8 @@ pub struct LeaderEpochs {
     was_empty: bool,
     /// See [`Log::has_unconfirmed_history`](crate::Log::has_unconfirmed_history). This is the log start that the entries have to reach.
     pub(crate) noted_start: Option<Offset>,
+    /// The entries that the leader has sent for the next append.
+    pub(crate) of_source: Vec<EpochEntry>,
 }
 
 impl LeaderEpochs {
@@ -51,6 +53,7 @@ impl LeaderEpochs {
             is_dirty: false,
             was_empty: false,
             noted_start: None,
+            of_source: Vec::new(),
         };
         if let Err(error) = epochs.load() {
             tracing::warn!(%error, "the leader epochs cannot be read and are rebuilt from the batches");
@@ -108,6 +111,10 @@ impl LeaderEpochs {
     /// The content of a checkpoint file with these entries.
     pub(crate) fn text(entries: &[EpochEntry]) -> Vec<u8> {
         checkpoint::format_lines(entries.iter().map(|e| format!("{} {}", e.epoch, e.start_offset))).into_bytes()
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     pub fn entries(&self) -> &[EpochEntry] {

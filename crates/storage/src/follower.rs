@@ -65,16 +65,14 @@ impl Log {
             run_len += header.size();
             run.push(header);
         }
-        let info = match (run.first(), run.last()) {
-            (Some(first), Some(last)) => Some(AppendInfo {
-                first_offset: first.base_offset,
-                last_offset: last.last_offset(),
-                log_append_time: -1,
-                max_timestamp,
-                is_duplicate: false,
-            }),
-            _ => None,
-        };
+        let info = run.first().zip(run.last()).map(|(first, last)| AppendInfo {
+            first_offset: first.base_offset,
+            last_offset: last.last_offset(),
+            log_append_time: -1,
+            max_timestamp,
+            is_duplicate: false,
+        });
+        self.adopt_epoch_starts(&run).map_err(|e| AppendError::Storage(self.failed(e)))?;
         self.append_run(&[], records.slice(0..run_len), &run, now).map_err(AppendError::Storage)?;
         match failure {
             Some(error) => Err(error),

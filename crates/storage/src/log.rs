@@ -490,6 +490,15 @@ impl Log {
             let epoch = header.partition_leader_epoch;
             let noted = match header.is_old() {
                 false => self.epochs.assign(epoch, header.base_offset.max(self.log_start)),
+                // These epochs were adopted for later batches of this append.
+                true if self
+                    .epochs
+                    .entries()
+                    .first()
+                    .is_some_and(|first| first.start_offset > header.last_offset()) =>
+                {
+                    Ok(())
+                }
                 // After a message without a leader epoch, only the high watermark is a reliable
                 // truncation point.
                 true => self.epochs.truncate_all(),

@@ -1,6 +1,7 @@
 //! Tests with logs that Kafka wrote, with damaged logs, and with random operations that are
 //! compared to a model.
 
+mod copies;
 mod limits;
 mod mixed;
 mod tiered;

@@ -164,6 +164,8 @@ pub(crate) enum Write {
         txn: AbortedTxn,
     },
     CreateMark(PathBuf),
+    /// Later writes wait until the backlog has changed this file.
+    AwaitFile(PathBuf),
     /// A producer snapshot goes to the backlog only after the aborted transactions that it covers are written.
     Snapshot {
         path: PathBuf,
@@ -177,7 +179,7 @@ impl Write {
     pub fn execute(&self, disk: &dyn Disk, backlog: &dyn Disk) -> io::Result<()> {
         match self {
             Write::Records(records) => records.write(disk),
-            Write::End(_) | Write::Close { .. } => Ok(()),
+            Write::End(_) | Write::Close { .. } | Write::AwaitFile(_) => Ok(()),
             Write::CreateSegment(file) => file.create(disk),
             Write::DeleteSegment(file) => disposal::delete_segment_now(disk, &file.path, Deletion::BelowLogStart),
             Write::IndexEntries { path, at, bytes } => {
@@ -202,6 +204,7 @@ impl Write {
             Write::IndexEntries { path, .. }
             | Write::ResizeIndex { path, .. }
             | Write::Abort { path, .. }
+            | Write::AwaitFile(path)
             | Write::CreateMark(path) => Some(path),
             Write::End(_) | Write::Close { .. } | Write::Snapshot { .. } | Write::RollDone(_) => None,
         }

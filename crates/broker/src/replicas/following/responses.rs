@@ -190,6 +190,7 @@ impl ResponseHandler<'_> {
         }
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
+        partition.log_mut().set_leaders_epochs(tagged_epochs(&data.unknown_tags).unwrap_or_default());
         let fed = partition.append_as_follower(
             asked.offset,
             records,
@@ -198,7 +199,9 @@ impl ResponseHandler<'_> {
             asked.leader_epoch,
             world.now,
         );
-        self.adopt_epochs(leader, partition, asked.offset, data);
+        if partition.log().lacks_epoch_at(log_start) {
+            self.notices.push(Notice::AskOffset { leader, key, asks_latest: false });
+        }
         let fed = match fed {
             Ok(fed) => fed,
             Err(error) => return self.on_append_error(partition, asked.offset, log_start, error, world),
@@ -252,18 +255,6 @@ impl ResponseHandler<'_> {
                 backoff_ms
             }
             error => backoff_after(error, &partition.topic, key.partition, backoff_ms),
-        }
-    }
-
-    /// Takes the epochs that the leader has sent with the records at `offset`, and asks for the first one if that is missing.
-    fn adopt_epochs(&self, leader: NodeId, partition: &mut Partition, offset: Offset, data: &PartitionData<'_>) {
-        if let Some(epochs) = tagged_epochs(&data.unknown_tags)
-            && let Err(error) = partition.log_mut().adopt_epoch_starts(offset, &epochs)
-        {
-            self.notices.push(Notice::StorageFailed(error));
-        }
-        if partition.log().lacks_epoch_at(Offset(data.log_start_offset)) {
-            self.notices.push(Notice::AskOffset { leader, key: partition.key, asks_latest: false });
         }
     }
 

@@ -368,7 +368,7 @@ impl FutureReplicas {
         future.reading = None;
         let has_grown = match result {
             Some(Ok(ReadAnswer::Records(records))) if cx.dirs.reserve_space(future.dir, records.plan.len as usize) => {
-                append_to_copy(key, records.plan.loaded.unwrap_or_default(), cx.table, throttles, cx.failures, world)
+                append_to_copy(key, records.plan.loaded.unwrap_or_default(), cx.table, throttles, world)
             }
             Some(Ok(ReadAnswer::Records(_))) => {
                 cx.dirs.notice_full(&"the target directory of a replica move has no free space", world.now);
@@ -557,7 +557,6 @@ fn append_to_copy(
     bytes: Vec<u8>,
     table: &mut ReplicaTable,
     throttles: &mut Throttles,
-    failures: &mut Vec<StorageError>,
     world: &World<'_>,
 ) -> Result<bool, StorageError> {
     let Some(replica) = table.get_mut(key) else { return Ok(false) };
@@ -565,8 +564,8 @@ fn append_to_copy(
     let before = future.log.end_offset();
     let bytes = std::sync::Arc::new(bytes);
     future.log.set_leaders_compacted_end(replica.partition.log().compacted_end());
+    future.log.set_leaders_epochs(replica.partition.log().epochs_for_copy(before).to_vec());
     let appended = future.log.append_as_follower(storage::Payload::shared(&bytes), LeaderEpoch::MAX, world.now);
-    failures.extend(future.log.adopt_epoch_starts(before, replica.partition.log().epochs_for_copy(before)).err());
     let has_grown = future.log.end_offset() > before;
     throttles.copied(bytes.len(), world.now);
     match appended {
