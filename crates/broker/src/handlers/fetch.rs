@@ -14,7 +14,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use super::fetch_response::{failed, respond};
 use super::{Call, DataPath, Handled};
 use crate::gateway::{Gateway, Kind, Reply};
-use crate::replicas::{FetchSource, FetchWait, Outcome, REPAIR_REPLICA_ID, Replicas};
+use crate::replicas::{EPOCHS_TAG, FetchSource, FetchWait, Outcome, REPAIR_REPLICA_ID, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 
 /// Returns `None` if the request needs [`handle_in_pause`].
@@ -96,6 +96,7 @@ fn serve(call: &Call<'_>, request: &FetchRequest<'_>, path: &mut DataPath<'_>) -
         isolation,
         rack: rack_of(call, request, reader),
         is_check: request.replica_state.replica_id == replica_id::DEBUGGING,
+        needs_epochs: is_follower || request.unknown_tags.contains(EPOCHS_TAG),
         min_bytes: u64::from(request.min_bytes.clamp(0, max_bytes.max(1)).unsigned_abs()),
         max_bytes: max_bytes.unsigned_abs(),
         listener: call.cx.listener,

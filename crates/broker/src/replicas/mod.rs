@@ -76,7 +76,7 @@ pub(crate) use fetch::read_queue::{ReadQuery, RemoteQuery};
 pub(crate) use fetch::reading::PartitionRead;
 pub(crate) use fetch::sessions::{FetchSource, Sessions};
 pub(crate) use following::fetchers::FetcherId;
-pub(crate) use following::responses::{OffsetQuery, leader_start, log_start_tags};
+pub(crate) use following::responses::{EPOCHS_TAG, OffsetQuery, leader_start, log_start_tags};
 pub(crate) use following::sources::SourceRoute;
 pub(crate) use leading::handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest, replica_fetch};

@@ -231,12 +231,18 @@ impl FetchReader<'_> {
         self.pacer.on_sent(partition, wait.reader, entry.offset, bytes, world);
         let (mut tags, mut requested_start) = (UnknownTags::default(), Offset::NONE);
         if let Reader::Follower { id, .. } = wait.reader {
-            (tags, requested_start) = self.tags_for_follower(&replica, entry, bytes > 0);
+            (tags, requested_start) = self.tags_for_follower(&replica, entry);
             // A follower that fetched before this broker knew of its leadership does not have to fetch again to be counted.
             if partition.is_position_unknown(id) {
                 let position = read_request(entry, wait.isolation, 0, false);
                 self.note_fetch(&mut replica, &position, wait.reader, entry.log_start, agenda, world);
             }
+        }
+        if wait.needs_epochs
+            && bytes > 0
+            && let Some(epochs) = encode_epochs(replica.partition.log().epochs_for_copy(entry.offset))
+        {
+            tags = tags.and(EPOCHS_TAG, &epochs);
         }
         // Only a pause shortens or replaces a file, so the bytes stay in place without the replica's lock.
         drop(replica);
@@ -253,7 +259,7 @@ impl FetchReader<'_> {
     }
 
     /// Returns Zwirn's tagged fields, and the log start that delete-records has asked for.
-    fn tags_for_follower(&self, replica: &Replica, entry: &SessionEntry, has_records: bool) -> (UnknownTags, Offset) {
+    fn tags_for_follower(&self, replica: &Replica, entry: &SessionEntry) -> (UnknownTags, Offset) {
         let log = replica.partition.log();
         let requested_start = log.requested_start().unwrap_or(Offset::NONE);
         let is_news = entry.log_start < log.log_start_offset() || entry.sent_requested_start != requested_start;
@@ -262,9 +268,6 @@ impl FetchReader<'_> {
         let mut tags = self.rollback.add_pause_tag(replica.partition.key.topic_id, tags);
         if let Some(end) = log.compacted_end().filter(|end| entry.log_start.min(entry.offset) < *end) {
             tags = tags.and(COMPACTED_END_TAG, &end.0.to_be_bytes());
-        }
-        if has_records && let Some(epochs) = encode_epochs(log.epochs_for_copy(entry.offset)) {
-            tags = tags.and(EPOCHS_TAG, &epochs);
         }
         (tags, requested_start)
     }

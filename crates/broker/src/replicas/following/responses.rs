@@ -36,8 +36,9 @@ fn tagged_compacted_end(tags: &UnknownTags) -> Option<Offset> {
     bytes.first_chunk().map(|offset| Offset(i64::from_be_bytes(*offset)))
 }
 
-/// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`].
-pub(in crate::replicas) const EPOCHS_TAG: u32 = chronicle::TAG + 17;
+/// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`]. A follower always gets it. A mirror
+/// asks for it with an empty field of this number in its request.
+pub(crate) const EPOCHS_TAG: u32 = chronicle::TAG + 17;
 /// One response can span all epochs of an old, small log. This many take 1 MiB.
 const TAGGED_EPOCHS_MAX: usize = 1 << 16;
 
@@ -46,7 +47,7 @@ pub(in crate::replicas) fn encode_epochs(epochs: &[EpochEntry]) -> Option<Vec<u8
     (!epochs.is_empty()).then(|| fields.flat_map(i64::to_be_bytes).collect())
 }
 
-fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
+pub(super) fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
     let bytes = tags.get(EPOCHS_TAG)?;
     let entry = |[epoch, start]: &[[u8; 8]; 2]| {
         let epoch = LeaderEpoch(u32::try_from(i64::from_be_bytes(*epoch)).ok()?.try_into().ok()?);

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::{FetchRequest, FetchResponse};
-use protocol::wire::Uuid;
+use protocol::wire::{UnknownTags, Uuid};
 use protocol::{NodeId, Offset, PartitionKey};
 use replication::{FetchResult, FetcherOutcome, Halt, Limits};
 use storage::{AppendError, Payload};
 
-use super::responses::{ResponseHandler, diverging_epoch};
+use super::responses::{EPOCHS_TAG, ResponseHandler, diverging_epoch, tagged_epochs};
 use crate::links::{Outgoing, Peer};
 use crate::replicas::{Agenda, Notice, Outcome, World};
 
@@ -81,6 +81,7 @@ impl SourceBroker {
             (*name, *id) = (known_name.clone().into(), *source_id);
         }
         request.replica_state = Default::default();
+        request.unknown_tags = UnknownTags::one(EPOCHS_TAG, &[]);
         let oldest = FetchPartition::LAST_FETCHED_EPOCH_SINCE;
         let newest = if self.local_ids.contains_key(&Uuid::ZERO) { oldest } else { FetchTopic::TOPIC_ID_SINCE };
         Outgoing::within((oldest, newest), request)
@@ -122,6 +123,7 @@ impl ResponseHandler<'_> {
             Err(halt) => return self.halt(key, halt, world),
         };
         agenda.touch(key);
+        partition.log_mut().set_leaders_epochs(tagged_epochs(&data.unknown_tags).unwrap_or_default());
         match partition.append_from_source(records, Offset(data.log_start_offset), world.now) {
             Ok(appended) => self.report_log_start(key, &appended),
             Err(AppendError::Storage(error)) => return self.fail_fetch(error, world),

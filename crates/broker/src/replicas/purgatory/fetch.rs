@@ -34,6 +34,8 @@ pub(crate) struct FetchWait {
     pub rack: Option<String>,
     /// The reader has the replica id for debugging, and wants the store's answer instead of the cache's.
     pub is_check: bool,
+    /// The reader keeps a copy of the log, so it needs the starts of leader epochs that compaction has hidden.
+    pub needs_epochs: bool,
     pub min_bytes: u64,
     pub max_bytes: u32,
     pub listener: Option<usize>,

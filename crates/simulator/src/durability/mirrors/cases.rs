@@ -28,6 +28,7 @@ pub const ALL: &[(&str, Case)] = &[
     ("emptied restore", emptied_restore),
     ("lost segment", lost_segment),
     ("compacted recovery", compacted_recovery),
+    ("epochs in gaps", epochs_in_gaps),
     ("missed tombstones", missed_tombstones),
     ("own retention", own_retention),
     ("held settings", held_settings),
@@ -241,6 +242,32 @@ fn compacted_recovery() -> Verdict {
     sites.recover((COMPACTED, 0))?;
     sites.has_source_loss = false;
     sites.converge()
+}
+
+/// The source's cleaner has removed the first batch of some epochs. With later starts, a failback would keep abandoned records.
+fn epochs_in_gaps() -> Verdict {
+    let (sites, partition) = (&mut Sites::new(0, ""), (COMPACTED, 0));
+    for leader in sites.ids(Source).cycle().take(20) {
+        sites.on(Source).make_leader(COMPACTED, leader);
+        sites.eventually(|sites| sites.write(Source, partition, 2))?;
+        sites.end_transactions(Source, partition)?;
+        sites.rig.run(3_000);
+    }
+    let source = sites.leader_log(Source, partition)?;
+    let is_in_gap = |start: &i64| {
+        let next = source.batches.range(start..).next().and_then(|(_, batch)| batch.first_chunk());
+        next.is_some_and(|base_offset| i64::from_be_bytes(*base_offset) > *start)
+    };
+    let leader = sites.leader(Source, partition)?;
+    let starts = sites.epoch_starts(leader, partition);
+    ensure!(starts.values().any(is_in_gap), "no epoch begins in a gap: {starts:?}");
+    sites.start_mirror(Destination, &[])?;
+    sites.converge()?;
+    for id in sites.ids(Destination) {
+        let copied = sites.epoch_starts(id, partition);
+        ensure!(copied == starts, "broker {id} has the epochs {copied:?} instead of {starts:?}");
+    }
+    Ok(())
 }
 
 /// The new source's cleaner drops records while the old one is away. The old one's own late write must not hide how long that was.

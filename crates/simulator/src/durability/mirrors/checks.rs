@@ -67,6 +67,14 @@ impl Sites {
             .ok_or_else(|| format!("broker {leader} has no log of {partition:?}"))
     }
 
+    /// Returns the start offset of each epoch in a replica's `leader-epoch-checkpoint`.
+    pub fn epoch_starts(&self, id: i32, (topic, number): TopicPartition) -> BTreeMap<i32, i64> {
+        let dir = format!("{}/{topic}-{number}", LOG_DIRS[0]);
+        let file = self.rig.disk(id).files_with(Path::new(&dir), "leader-epoch-checkpoint").concat();
+        let entry = |(epoch, start): (&str, &str)| Some((epoch.parse().ok()?, start.parse().ok()?));
+        String::from_utf8_lossy(&file).lines().filter_map(|line| entry(line.split_once(' ')?)).collect()
+    }
+
     pub fn check_step(&mut self) -> Verdict {
         let fatal = self.rig.cluster.fatal.iter().flatten().next();
         ensure!(fatal.is_none(), "a node has stopped: {fatal:?}");
