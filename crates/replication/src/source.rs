@@ -263,6 +263,7 @@ impl Partition {
             self.leader_log_start = LeaderStart::requested(source_start);
         }
         self.before_append(now);
+        self.log.expect_cleaned_gaps();
         let appended = self.log.append_as_follower(records, epoch_max, now)?.is_some();
         let high_watermark_moved = self.maybe_advance();
         let log_start_moved = self.follow_log_start(now).map_err(AppendError::Storage)?;

@@ -33,6 +33,11 @@ impl Log {
         }
     }
 
+    /// Call this before an append from another cluster, whose gaps count as a cleaner's whatever this log's cleanup policy is.
+    pub fn expect_cleaned_gaps(&mut self) {
+        self.leaders_compacted_end = Some(Offset::ZERO);
+    }
+
     /// Like [`Log::update_config`], for a log that already has its topic's configuration.
     pub fn change_config(&mut self, config: LogConfig) {
         if self.config.compact && !config.compact && self.size > 0 {

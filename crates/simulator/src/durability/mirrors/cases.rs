@@ -245,8 +245,30 @@ fn compacted_recovery() -> Verdict {
 }
 
 /// The source's cleaner has removed the first batch of some epochs. With later starts, a failback would keep abandoned records.
+/// A restarted copy passes the starts on to a new replica, also if the topic is no longer compacted.
 fn epochs_in_gaps() -> Verdict {
-    let (sites, partition) = (&mut Sites::new(0, ""), (COMPACTED, 0));
+    ["compact", "delete"].into_iter().try_for_each(|policy| {
+        let (sites, partition) = (&mut Sites::new(0, ""), (COMPACTED, 0));
+        let starts = compact_epochs(sites)?;
+        sites.on(Source).set_on_topic(COMPACTED, "cleanup.policy", policy);
+        sites.start_mirror(Destination, &[])?;
+        sites.converge()?;
+        sites.on(Destination).reassign_topic(COMPACTED, &[4, 5]);
+        sites.rig.run(10_000);
+        restart(sites, Destination)?;
+        sites.on(Destination).reassign_topic(COMPACTED, &[4, 5, 6]);
+        sites.converge()?;
+        sites.ids(Destination).try_for_each(|id| {
+            let copied = sites.epoch_starts(id, partition);
+            ensure!(copied == starts, "with {policy}, broker {id} has the epochs {copied:?} instead of {starts:?}");
+            Ok(())
+        })
+    })
+}
+
+/// Returns the start of each epoch of the source's compacted log, after its cleaner has removed some of them.
+fn compact_epochs(sites: &mut Sites) -> Verdict<BTreeMap<i32, i64>> {
+    let partition = (COMPACTED, 0);
     for leader in sites.ids(Source).cycle().take(20) {
         sites.on(Source).make_leader(COMPACTED, leader);
         sites.eventually(|sites| sites.write(Source, partition, 2))?;
@@ -261,13 +283,7 @@ fn epochs_in_gaps() -> Verdict {
     let leader = sites.leader(Source, partition)?;
     let starts = sites.epoch_starts(leader, partition);
     ensure!(starts.values().any(is_in_gap), "no epoch begins in a gap: {starts:?}");
-    sites.start_mirror(Destination, &[])?;
-    sites.converge()?;
-    for id in sites.ids(Destination) {
-        let copied = sites.epoch_starts(id, partition);
-        ensure!(copied == starts, "broker {id} has the epochs {copied:?} instead of {starts:?}");
-    }
-    Ok(())
+    Ok(starts)
 }
 
 /// The new source's cleaner drops records while the old one is away. The old one's own late write must not hide how long that was.
