@@ -19,7 +19,7 @@ use crate::effect::Region;
 use crate::gateway::Context;
 use crate::health::PeerHealth;
 use crate::planted::PlantedFaults;
-use crate::replicas::following::responses::{COMPACTED_END_TAG, EPOCHS_TAG, encode_epochs, log_start_tags};
+use crate::replicas::following::responses::{COMPACTED_END_TAG, add_epochs_tag, log_start_tags};
 use crate::replicas::pacing::Pacer;
 use crate::replicas::throttles::Throttles;
 use crate::replicas::upkeep::rollback::RollbackGuard;
@@ -238,12 +238,9 @@ impl FetchReader<'_> {
                 self.note_fetch(&mut replica, &position, wait.reader, entry.log_start, agenda, world);
             }
         }
-        if wait.needs_epochs
-            && bytes > 0
-            && let Some(epochs) = encode_epochs(replica.partition.log().epochs_for_copy(entry.offset))
-        {
-            tags = tags.and(EPOCHS_TAG, &epochs);
-        }
+        let epochs =
+            if wait.needs_epochs && bytes > 0 { replica.partition.log().epochs_for_copy(entry.offset) } else { &[] };
+        let tags = add_epochs_tag(tags, epochs);
         // Only a pause shortens or replaces a file, so the bytes stay in place without the replica's lock.
         drop(replica);
         let records = match plan {

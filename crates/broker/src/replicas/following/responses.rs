@@ -42,9 +42,13 @@ pub(crate) const EPOCHS_TAG: u32 = chronicle::TAG + 17;
 /// One response can span all epochs of an old, small log. This many take 1 MiB.
 const TAGGED_EPOCHS_MAX: usize = 1 << 16;
 
-pub(in crate::replicas) fn encode_epochs(epochs: &[EpochEntry]) -> Option<Vec<u8>> {
+#[inline]
+pub(in crate::replicas) fn add_epochs_tag(tags: UnknownTags, epochs: &[EpochEntry]) -> UnknownTags {
+    if epochs.is_empty() {
+        return tags;
+    }
     let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.0.into(), entry.start_offset.0]);
-    (!epochs.is_empty()).then(|| fields.flat_map(i64::to_be_bytes).collect())
+    tags.and(EPOCHS_TAG, &fields.flat_map(i64::to_be_bytes).collect::<Vec<_>>())
 }
 
 pub(super) fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
