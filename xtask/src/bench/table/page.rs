@@ -43,7 +43,8 @@ const RULES: &str = "\
 - `--quick` only tests the harness: its JVM is still cold, which overstates Zwirn's lead several times.
 
 At the fixed rates a node sleeps between requests and wakes with cold processor caches. A byte then costs more than
-in `top`. Most of Zwirn's distance from the floor is the protocol's code, spread over hundreds of functions.
+in `top`. Most of Zwirn's distance from the floor is the protocol's code, spread over hundreds of functions. Zwirn also pays
+for its paced writeback, while the floor leaves its dirty pages to the kernel's threads, whose CPU is not counted.
 ";
 
 const CORES: &str = "
@@ -117,7 +118,7 @@ nodes, and from 15 idle nodes:
 - **Replication peers.** An idle node spends 0.07 % of a core on each broker that it shares partitions with. A thousand
   such brokers cost two thirds of a core.
 - **Metadata responses.** A partition takes 42 bytes of a response, so each request for all topics returns 42 MB.
-- **Memory.** A partition takes 0.3 KB on every node, or 0.3 GB for a million. A replica takes 4 KB more on its broker.
+- **Memory.** A partition takes 0.3 KB on every node, or 0.3 GB for a million. A replica takes 5 KB more on its broker.
 - **The controller** scans all partitions when a broker joins or leaves. The metadata log takes 70 bytes per partition.
 ";
 
