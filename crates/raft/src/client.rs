@@ -369,7 +369,7 @@ impl Quorum {
         self.voter_search.on_leader_found();
         let timeout_ms = self.cfg.fetch_timeout_ms;
         if let Role::Follower(follower) = &mut self.role {
-            follower.fetch_due_ms = now.mono_ms + timeout_ms;
+            follower.postpone_fetch_timeout(now.mono_ms + timeout_ms);
             follower.has_fetched = true;
             follower.evidence = crate::role::Evidence::None;
             follower.silent_until_ms = i64::MIN;

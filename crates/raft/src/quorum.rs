@@ -214,6 +214,7 @@ impl Quorum {
             leader_endpoints,
             voted,
             fetch_due_ms: now.mono_ms + self.cfg.fetch_timeout_ms,
+            leader_has_resigned: false,
             update_voter_due_ms: now.mono_ms + self.cfg.fetch_timeout_ms,
             has_fetched: false,
             has_updated_leader: false,
@@ -502,7 +503,7 @@ impl Quorum {
         self.log.on_flushed();
         if let Role::Follower(follower) = &mut self.role {
             // The follower can fetch again, so its fetch timeout restarts.
-            follower.fetch_due_ms = follower.fetch_due_ms.max(now.mono_ms + self.cfg.fetch_timeout_ms);
+            follower.postpone_fetch_timeout(follower.fetch_due_ms.max(now.mono_ms + self.cfg.fetch_timeout_ms));
         }
         self.on_local_flush(now);
         self.turn(now);

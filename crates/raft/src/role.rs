@@ -77,6 +77,8 @@ pub struct Follower {
     pub leader_endpoints: Endpoints,
     pub voted: Option<ReplicaKey>,
     pub fetch_due_ms: i64,
+    /// The leader has sent EndQuorumEpoch. Neither a flush nor a late response postpones `fetch_due_ms` then.
+    pub leader_has_resigned: bool,
     pub update_voter_due_ms: i64,
     /// A fetch has succeeded in this epoch. The leader was alive, so this follower rejects PreVotes.
     pub has_fetched: bool,
@@ -86,6 +88,14 @@ pub struct Follower {
     pub evidence: Evidence,
     /// Until this time the owner's probes show the leader as silent, see [`crate::Quorum::on_leader_silent`].
     pub silent_until_ms: i64,
+}
+
+impl Follower {
+    pub fn postpone_fetch_timeout(&mut self, due_ms: i64) {
+        if !self.leader_has_resigned {
+            self.fetch_due_ms = due_ms;
+        }
+    }
 }
 
 /// The leader's state, as far as connection failures indicate it.

@@ -267,7 +267,7 @@ impl Quorum {
         {
             let position = successors.iter().position(|key| key.admits(&own)).unwrap_or(successors.len());
             let wait = successor_backoff_ms(position, successors.len(), self.cfg.election_backoff_max_ms);
-            follower.fetch_due_ms = now.mono_ms + wait;
+            (follower.fetch_due_ms, follower.leader_has_resigned) = (now.mono_ms + wait, true);
         }
         self.end_response(ctx, ErrorCode::None)
     }

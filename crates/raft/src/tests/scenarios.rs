@@ -209,6 +209,28 @@ fn a_leader_that_shuts_down_hands_over() {
     c.expect_sound();
 }
 
+/// After a crash of all voters, the former leader resigns while the others still flush their recovered logs.
+#[test]
+fn a_flush_does_not_postpone_the_election_after_a_resignation() {
+    for seed in 0..20 {
+        let mut c = Cluster::of(seed, 3, 0);
+        c.start_all();
+        let old = c.settle_leader(5_000);
+        let epoch = c.quorum(old).epoch();
+        c.propose().expect("the leader writes");
+        c.run_for(100);
+        (1..=3).for_each(|id| c.kill(id, false));
+        c.net.flush_ms = (100, 100);
+        (1..=3).filter(|id| *id != old).for_each(|id| c.start(id));
+        c.run_for(1);
+        c.net.flush_ms = (0, 3);
+        c.start(old);
+        let has_successor = |c: &Cluster| c.leader().is_some_and(|id| c.quorum(id).epoch() > epoch);
+        assert!(c.run_until(900, has_successor), "seed {seed}\n{}", c.trace.join("\n"));
+        c.expect_sound();
+    }
+}
+
 #[test]
 fn unreplicated_records_of_a_deposed_leader_are_truncated() {
     let mut c = Cluster::of(8, 3, 0);
