@@ -46,6 +46,8 @@ mod evacuation;
 mod fencing;
 #[path = "cluster/fetchers.rs"]
 mod fetchers;
+#[path = "cluster/flushes.rs"]
+mod flushes;
 #[path = "cluster/full_disks.rs"]
 mod full_disks;
 #[path = "cluster/group_limits.rs"]

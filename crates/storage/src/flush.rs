@@ -214,14 +214,20 @@ impl Log {
     }
 
     /// The offset up to which records may be acknowledged. At most `flush.messages` − 1 records
-    /// below it are unflushed, and none is unwritten.
+    /// below it are unflushed, and none is unwritten. It ends a batch, because it can become the high watermark.
     pub fn ackable_end(&self) -> Offset {
-        self.written_end().min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
+        let written_end = self.written_end();
+        if self.exceeds_flush_messages(written_end) { self.recovery_point } else { written_end }
     }
 
     /// Whether the log needs a flush before all its records can be acknowledged.
     pub fn needs_flush(&self) -> bool {
-        self.recovery_point.saturating_add(self.config.flush_messages - 1) < self.next_offset
+        self.exceeds_flush_messages(self.next_offset)
+    }
+
+    #[inline]
+    fn exceeds_flush_messages(&self, end: Offset) -> bool {
+        self.recovery_point.saturating_add(self.config.flush_messages - 1) < end
     }
 
     /// Flushes on the calling thread.

@@ -183,8 +183,15 @@ impl Cluster {
         self.queue.extend(missed);
     }
 
+    /// Holds the workers' jobs whose paths begin with this text.
     pub fn hang_disk(&mut self, id: i32, dir: &str) {
         self.hung_dirs.push((id, dir.into()));
+    }
+
+    /// Runs only the job that has hung longest.
+    pub fn release_first_job(&mut self) {
+        let (id, work_id, job) = self.hung_jobs.remove(0);
+        self.queue.push_back(Event::Run(id, work_id, job));
     }
 
     pub fn release_disks(&mut self) {
@@ -201,7 +208,9 @@ impl Cluster {
     }
 
     fn hangs(&self, id: i32, job: &Job) -> bool {
-        let is_on = |dir| job.path().is_some_and(|path| path.starts_with(dir));
+        let is_on = |dir: &std::path::Path| {
+            job.path().is_some_and(|path| path.to_string_lossy().starts_with(&*dir.to_string_lossy()))
+        };
         (self.is_store_hung && matches!(job, Job::Remote(..)))
             || self.hung_dirs.iter().any(|(of, dir)| *of == id && is_on(dir))
     }

@@ -32,12 +32,15 @@ use crate::gateway::{Reply, ReplyTo};
 impl Replicas {
     pub(super) fn flushed(&mut self, of: FlushOf, result: io::Result<()>, world: &World<'_>) {
         match of {
-            FlushOf::Partition { key, upto } => self.on_partition_flushed(key, upto, result, world),
-            FlushOf::FutureReplica { key, upto } => {
-                let result = self.futures.on_copy_flushed(key, upto, result, &mut self.table, world);
+            // The flush says nothing about a replica that has been opened since.
+            FlushOf::Partition { key, incarnation, .. } | FlushOf::Quarantine(key, incarnation)
+                if self.table.incarnation(key) != Some(incarnation) => {}
+            FlushOf::Partition { key, upto, .. } => self.on_partition_flushed(key, upto, result, world),
+            FlushOf::FutureReplica { key, dir, upto } => {
+                let result = self.futures.on_copy_flushed(key, &dir, upto, result, &mut self.table, world);
                 result.unwrap_or_else(|DirFailure { dir, why }| self.directory_failed(dir, &why, world));
             }
-            FlushOf::Quarantine(key) => {
+            FlushOf::Quarantine(key, _) => {
                 if truncation::on_prepared(
                     key,
                     result,
@@ -83,14 +86,9 @@ impl Replicas {
             }
             return;
         }
-        if replica.on_flushed(upto) {
-            self.purgatory.touch(key);
-            self.fetchers.waiting_for(&replica.partition).into_iter().for_each(|id| self.fetchers.on_ackable(id, key));
-        }
-        // Traffic does not ask for a flush while one is running.
-        if replica.wants_flush() {
-            self.upkeep.request_flush(key);
-        }
+        replica.on_flushed(upto);
+        // The touch also asks for the next flush, which traffic does not do while one is running.
+        self.purgatory.touch(key);
     }
 
     /// Runs the periodic tasks that are due.

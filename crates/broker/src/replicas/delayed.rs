@@ -77,6 +77,9 @@ impl Replicas {
         for key in self.purgatory.take_touched() {
             self.upkeep.note_growth(key, &mut self.table, world.now);
             self.dirs.record_log_end(key, self.table.get(key).as_deref());
+            // A flush, a new `flush.messages` and a move to another directory can each end a follower's wait.
+            let fetcher = self.table.partition(key).and_then(|partition| self.fetchers.waiting_for(&partition));
+            fetcher.into_iter().for_each(|id| self.fetchers.on_ackable(id, key));
             agenda.touch(key);
         }
         // A full turn polls all fetchers.
@@ -98,19 +101,21 @@ impl Replicas {
         self.reads.retry(&self.table, world, &mut self.outcomes);
     }
 
-    /// Describes a request or a follower that waits although its condition is met. Call it after a turn.
+    /// Describes a request, a follower or a flush that waits although its condition is met. Call it after a turn.
     pub fn lost_wakeup(&self, world: &World<'_>) -> Option<String> {
         let mut overlooked = None;
         self.purgatory
             .fetches()
             .for_each_warm(|wait| overlooked = overlooked.or(self.planner().overlooked_partition(wait, world)));
-        self.table.partitions().filter(|_| self.service.is_published()).find_map(|partition| {
+        self.table.values().filter(|_| self.service.is_published()).find_map(|replica| {
+            let partition = &replica.partition;
             let what = match partition.key {
                 key if overlooked == Some(key) => "a fetch",
-                key if !self.handovers.is_checking(key) && self.purgatory.has_overdue_produce(&partition) => {
+                key if !self.handovers.is_checking(key) && self.purgatory.has_overdue_produce(partition) => {
                     "a produce request"
                 }
-                _ if self.fetchers.has_overlooked(&partition) => "the follower",
+                _ if self.fetchers.has_overlooked(partition) => "the follower",
+                _ if self.upkeep.has_overlooked_flush(&replica) => "a flush",
                 _ => return None,
             };
             Some(format!("{what} waits for {}-{}, which is ready", partition.topic, partition.key.partition))

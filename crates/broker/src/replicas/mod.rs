@@ -29,6 +29,8 @@ mod table;
 mod throttles;
 mod upkeep;
 
+use std::path::PathBuf;
+
 use locks::{Queue, ReadGuard};
 use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
@@ -62,7 +64,7 @@ use pacing::Pacer;
 use purgatory::Purgatory;
 use repair::{Repair, repair_context};
 use service::ServiceState;
-use table::{Replica, ReplicaTable};
+use table::{Incarnation, Replica, ReplicaTable};
 use throttles::Throttles;
 use upkeep::Upkeep;
 use upkeep::cleaner::CleanId;
@@ -114,15 +116,17 @@ pub(crate) enum Task {
 pub(crate) enum FlushOf {
     Partition {
         key: PartitionKey,
+        incarnation: Incarnation,
         upto: Offset,
     },
-    /// A future replica's log.
+    /// A future replica's log. Each copy has a directory with a new name.
     FutureReplica {
         key: PartitionKey,
+        dir: PathBuf,
         upto: Offset,
     },
     /// The bytes that a truncation is about to remove from a log.
-    Quarantine(PartitionKey),
+    Quarantine(PartitionKey, Incarnation),
     /// The checkpoint files of the directory with this index.
     Checkpoints(usize),
     /// Logs that are being closed, or their final checkpoints.
@@ -448,7 +452,7 @@ impl Replicas {
 
     pub fn next_deadline(&self) -> i64 {
         let mut at = self.dirs.next_retry_ms().min(self.purgatory.next_deadline());
-        at = at.min(self.upkeep.next_flush_ms()).min(self.reads.next_deadline());
+        at = at.min(self.reads.next_deadline());
         if self.service.is_published() {
             at = at.min(self.upkeep.next_deadline()).min(self.dirs.space().next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());

@@ -122,6 +122,26 @@ fn a_replica_moves_while_it_is_written_to() {
 }
 
 #[test]
+fn the_flush_of_a_cancelled_copy_does_not_count_for_the_next_one() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
+    let from = cluster.place(1, "t", 0).expect("it rests");
+    cluster.hang_disk(1, &format!("{}/t-0.", other(&from)));
+    for dir in [other(&from), &from, other(&from)] {
+        assert_eq!(cluster.alter_dir(1, "t", 0, dir), ErrorCode::None);
+        cluster.run(500);
+    }
+    cluster.release_first_job();
+    cluster.run(500);
+    assert_eq!(cluster.places(1, "t", 0).len(), 2, "the move waits for its own flush");
+    cluster.release_disks();
+    cluster.run_until("the replica has moved", |c| c.place(1, "t", 0).as_deref() == Some(other(&from)));
+    assert_eq!(cluster.values(1, topic), ["a"]);
+}
+
+#[test]
 fn invalid_moves_get_the_same_errors_as_in_kafka() {
     let mut cluster = Cluster::with_dirs(2, &["/data", "/more"]);
     cluster.run_until_ready();

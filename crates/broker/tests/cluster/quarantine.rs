@@ -152,6 +152,40 @@ fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_log() {
 }
 
 #[test]
+fn a_replica_that_truncates_during_an_unclean_election_keeps_its_log() {
+    let mut cluster = Cluster::new(5);
+    cluster.run_until_ready();
+    let settings = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &settings);
+    cluster.run(500);
+    let [first, second, stale] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+    cluster.kill(stale);
+    cluster.run_until("the ISR shrinks", |cluster| cluster.partition(topic, 0).isr.len() == 2);
+    assert_eq!(cluster.produce(first, topic, "not on the stale replica"), (ErrorCode::None, 0));
+    // The first leader is deposed with a record that the second one lacks, and its truncation hangs.
+    cluster.set_route(second, first, testing::Route::Broken);
+    cluster.produce_unreplicated(first, topic, "abandoned");
+    cluster.hang_disk(first, "/data/t-0");
+    cluster.reassign(first, vec![second, stale, first]);
+    cluster.ask(first, ApiKey::ElectLeaders, 2, &ElectLeadersRequest { topic_partitions: None, ..Default::default() });
+    cluster.set_route(second, first, testing::Route::Open);
+    cluster.run(60_000);
+    assert_eq!(cluster.partition(topic, 0).isr, [second]);
+    cluster.set_route(stale, second, testing::Route::Broken);
+    cluster.start(stale);
+    cluster.run(2_000);
+    cluster.kill(second);
+    cluster.run(60_000);
+    assert_eq!(cluster.produce(stale, topic, "later"), (ErrorCode::None, 0));
+    cluster.reassign(stale, vec![stale]);
+    cluster.run(500);
+    cluster.release_disks();
+    cluster.run(5_000);
+    let names = cluster.members[&first].disk.read_dir(Path::new("/data")).expect("a directory");
+    assert!(format!("{names:?}").contains("-stray"), "{names:?}");
+}
+
+#[test]
 fn each_request_needs_its_own_acl() {
     let settings = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
                     super.users=User:node;User:c\nallow.everyone.if.no.acl.found=true\n";

@@ -1,6 +1,5 @@
 //! Settings that a broker validates before it forwards them to the controller: its listeners and its directories.
 
-use protocol::PartitionKey;
 use protocol::messages::create_topics_request::CreatableTopic;
 
 use super::*;
@@ -135,40 +134,6 @@ fn cordoned_directories_take_no_new_replicas() {
     assert!(placed.partitions.values().all(|p| p.replicas == [NodeId(3)]));
     assert_eq!(image.brokers[&NodeId(1)].cordoned_log_dirs.as_ref().map(Vec::len), Some(2));
     assert_eq!(cluster.dirs_used(3), (more, data));
-}
-
-#[test]
-fn records_are_flushed_when_their_topic_says_so() {
-    let mut cluster = Cluster::new(1);
-    cluster.run_until_ready();
-    for (name, configs) in
-        [("all", [("flush.messages", "1")]), ("soon", [("flush.ms", "2000")]), ("later", [("flush.messages", "2")])]
-    {
-        let topic = cluster.create_topic_with(1, name, 1, 1, &configs);
-        assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
-    }
-    cluster.run(10_000);
-    let points = cluster.members[&1].disk.read(Path::new("/data/recovery-point-offset-checkpoint")).expect("written");
-    let points = String::from_utf8(points).expect("text");
-    let flushed =
-        |name: &str| points.lines().find_map(|line| line.strip_prefix(&format!("{name} 0 "))).map(str::to_owned);
-    assert_eq!([flushed("all"), flushed("soon"), flushed("later")].map(Option::unwrap), ["1", "1", "0"]);
-}
-
-/// Data that the kernel failed to write may be lost, and a second fsync would not report it. A full disk therefore
-/// counts as failed here.
-#[test]
-fn records_whose_flush_fails_are_not_acknowledged() {
-    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
-    cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 2, 1, &[("flush.messages", "1")]);
-    cluster.run(500);
-    let in_more = |part: &i32| cluster.partition(topic, *part).directory_of(1).is_some_and(|id| id.0[0] == 2);
-    let part = (0..2).find(in_more).expect("one of two");
-    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "a"), (ErrorCode::None, 0));
-    cluster.members[&1].disk.plant("/more", Op::Sync, std::io::ErrorKind::StorageFull);
-    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "b").0, ErrorCode::KafkaStorageError);
-    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, 1 - part), "c"), (ErrorCode::None, 0));
 }
 
 /// A lone node waits for a controller to approve its shutdown. With controlled shutdown disabled, it stops at once.

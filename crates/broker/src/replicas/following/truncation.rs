@@ -89,7 +89,7 @@ pub(in crate::replicas) fn finish(
     match result {
         Ok(Some(work)) => {
             replica.set_quarantining(true);
-            outcomes.push(Outcome::flush(FlushOf::Quarantine(key), work));
+            outcomes.push(Outcome::flush(FlushOf::Quarantine(key, replica.incarnation()), work));
         }
         // An immediate fetch would get the same response if nothing, or the same records as before, was truncated.
         Ok(None) if has_moved && !is_repeated => fetchers.sync(key, table),

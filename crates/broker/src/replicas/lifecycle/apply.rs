@@ -114,9 +114,8 @@ impl Replicas {
         }
         // A snapshot does not tell which elections it includes.
         for key in changed.iter().filter(|key| delta.everything || delta.doubtful_elections.contains(key)) {
-            let epoch = world.image.partition(key.topic_id, key.partition).map(|state| state.leader_epoch);
-            if let Some(partition) = self.table.partition_mut(*key) {
-                partition.may_be_ahead_of_leader |= epoch > Some(partition.leader_epoch());
+            if let Some(state) = world.image.partition(key.topic_id, key.partition) {
+                self.table.on_doubtful_election(*key, state.leader_epoch);
             }
         }
         self.apply_partitions(changed, world);

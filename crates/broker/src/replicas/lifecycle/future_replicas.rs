@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::path::Path;
 
 use metadata::config::NodeConfig;
 use metadata::image;
@@ -391,6 +392,7 @@ impl FutureReplicas {
     pub fn on_copy_flushed(
         &mut self,
         key: PartitionKey,
+        copy: &Path,
         upto: Offset,
         result: io::Result<()>,
         table: &mut ReplicaTable,
@@ -398,7 +400,7 @@ impl FutureReplicas {
     ) -> Result<(), DirFailure> {
         let Some(replica) = table.get_mut(key) else { return Ok(()) };
         // This flush does not apply to a move that was cancelled and restarted.
-        let Some(future) = replica.future.as_mut().filter(|future| future.stage == Stage::Flushing) else {
+        let Some(future) = replica.future.as_mut().filter(|future| future.log.dir() == copy) else {
             return Ok(());
         };
         if let Err(error) = result {
@@ -603,7 +605,8 @@ pub(in crate::replicas) fn settle_move(
         Stage::Copying => match future.log.begin_flush() {
             Some(work) => {
                 future.stage = Stage::Flushing;
-                cx.outcomes.push(Outcome::flush(FlushOf::FutureReplica { key, upto: work.upto }, work));
+                let of = FlushOf::FutureReplica { key, dir: future.log.dir().to_owned(), upto: work.upto };
+                cx.outcomes.push(Outcome::flush(of, work));
             }
             None => future.stage = Stage::Settled { pause_ms: i64::MIN },
         },

@@ -13,6 +13,7 @@ use replication::Partition;
 use storage::{Log, Truncation};
 
 use availability::Restrictions;
+pub(crate) use replica::Incarnation;
 pub(super) use replica::Replica;
 
 /// Each open replica has its own lock, and a thread holds one replica at a time unless the node is paused. Only a pause changes
@@ -25,6 +26,8 @@ pub(super) struct ReplicaTable {
     /// The replicas whose logs workers are truncating. Lookups and iterators leave them out.
     lent: BTreeMap<PartitionKey, (Box<RwLock<Replica>>, PendingTruncation)>,
     restrictions: Restrictions,
+    /// How many replicas have been inserted.
+    inserted: u64,
 }
 
 /// A truncation that has begun, and the log's state before it.
@@ -113,7 +116,9 @@ impl ReplicaTable {
         self.partitions().filter(|partition| partition.is_leader()).map(|partition| (partition.key, partition))
     }
 
-    pub fn insert(&mut self, replica: Replica) {
+    pub fn insert(&mut self, mut replica: Replica) {
+        self.inserted += 1;
+        replica.incarnation = Incarnation(self.inserted);
         self.open.insert(replica.partition.key, Box::new(RwLock::new(replica)));
     }
 
@@ -145,6 +150,23 @@ impl ReplicaTable {
 
     pub fn is_lent(&self, key: PartitionKey) -> bool {
         self.lent.contains_key(&key)
+    }
+
+    /// Finds a lent replica too. The caller must not use its log.
+    fn open_or_lent(&mut self, key: PartitionKey) -> Option<&mut Replica> {
+        let replica = self.open.get_mut(&key).or_else(|| self.lent.get_mut(&key).map(|(replica, _)| replica));
+        replica.map(|replica| replica.get_mut())
+    }
+
+    pub fn incarnation(&mut self, key: PartitionKey) -> Option<Incarnation> {
+        self.open_or_lent(key).map(|replica| replica.incarnation)
+    }
+
+    /// The leader of this epoch may lack committed records. Only one delta says so, so a lent replica cannot learn it later.
+    pub fn on_doubtful_election(&mut self, key: PartitionKey, epoch: LeaderEpoch) {
+        if let Some(Replica { partition, .. }) = self.open_or_lent(key) {
+            partition.may_be_ahead_of_leader |= epoch > partition.leader_epoch();
+        }
     }
 
     pub fn lent(&self) -> impl Iterator<Item = (&PartitionKey, ReadGuard<'_, Replica>)> {

@@ -12,9 +12,15 @@ use crate::replicas::lifecycle::future_replicas::FutureReplica;
 use crate::replicas::throttles::ThrottleState;
 use crate::status::PartitionStatus;
 
+/// Tells apart the replicas that one partition has had on this broker, such as before and after a reassignment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Incarnation(pub(super) u64);
+
 /// A replica on this broker. `partition` and `future` are state machines of their own, which callers drive directly.
 pub(in crate::replicas) struct Replica {
     pub partition: Partition,
+    /// The table sets it.
+    pub(super) incarnation: Incarnation,
     /// Index into the node's log directories.
     dir: usize,
     topic_config: Arc<TopicConfig>,
@@ -26,8 +32,8 @@ pub(in crate::replicas) struct Replica {
     /// The segment count when the last flush began.
     flushed_segments: usize,
     is_flushing: bool,
-    /// The replica has a timer in the `FlushSchedule`.
-    is_flush_due: bool,
+    /// `flush.ms` counts from this time, at which the log got unflushed records.
+    unflushed_since_ms: Option<i64>,
     /// A worker copies the end of its log to the quarantine.
     is_quarantining: bool,
     /// The log's end before and after the last truncation that a leader asked for.
@@ -43,6 +49,7 @@ impl Replica {
         let flushed_segments = partition.log().segment_count();
         Self {
             partition,
+            incarnation: Incarnation::default(),
             dir,
             topic_config,
             throttled,
@@ -50,7 +57,7 @@ impl Replica {
             future: None,
             flushed_segments,
             is_flushing: false,
-            is_flush_due: false,
+            unflushed_since_ms: None,
             is_quarantining: false,
             last_truncation: (Offset::NONE, Offset::NONE),
             rewrites: 0,
@@ -72,6 +79,10 @@ impl Replica {
         self.partition.log().is_congested(1) || self.future.as_ref().is_some_and(|future| future.pauses_appends())
     }
 
+    pub fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
     pub fn dir(&self) -> usize {
         self.dir
     }
@@ -90,11 +101,12 @@ impl Replica {
     }
 
     pub fn configure(&mut self, topic: Arc<TopicConfig>, log: LogConfig, settings: Settings, throttled: ThrottleState) {
-        self.partition.set_settings(settings);
         if let Some(future) = &mut self.future {
             future.log.update_config(log.clone());
         }
         self.partition.log_mut().change_config(log);
+        // This comes second, because a higher `flush.messages` can release the high watermark.
+        self.partition.set_settings(settings);
         self.topic_config = topic;
         self.throttled = throttled;
     }
@@ -130,23 +142,28 @@ impl Replica {
     #[inline]
     fn lacks_flush_timer(&self) -> bool {
         let log = self.partition.log();
-        self.topic_config.flush_ms != i64::MAX && !self.is_flush_due && log.recovery_point() < log.end_offset()
+        self.topic_config.flush_ms != i64::MAX
+            && self.unflushed_since_ms.is_none()
+            && log.recovery_point() < log.end_offset()
     }
 
-    /// Returns the time at which `flush.ms` requires a flush, unless a timer already runs.
     #[inline]
-    pub fn start_flush_timer(&mut self, now: Now) -> Option<i64> {
+    pub fn start_flush_timer(&mut self, now: Now) {
         // DIFFERS: Kafka enforces a topic's `flush.ms` only if `log.flush.scheduler.interval.ms` is also set. Zwirn
         // always enforces it.
-        if !self.lacks_flush_timer() {
-            return None;
+        if self.lacks_flush_timer() {
+            self.unflushed_since_ms = Some(now.mono_ms);
         }
-        self.is_flush_due = true;
-        Some(now.mono_ms.saturating_add(self.topic_config.flush_ms))
+    }
+
+    /// The time at which the current `flush.ms` requires a flush.
+    #[inline]
+    pub fn flush_due_ms(&self) -> Option<i64> {
+        Some(self.unflushed_since_ms?.saturating_add(self.topic_config.flush_ms)).filter(|due_ms| *due_ms < i64::MAX)
     }
 
     pub fn on_flush_timer(&mut self) {
-        self.is_flush_due = false;
+        self.unflushed_since_ms = None;
     }
 
     pub fn is_flushing(&self) -> bool {
@@ -160,12 +177,9 @@ impl Replica {
         Some(work)
     }
 
-    /// Returns whether the replica can acknowledge more records now.
-    pub fn on_flushed(&mut self, upto: Offset) -> bool {
+    pub fn on_flushed(&mut self, upto: Offset) {
         self.is_flushing = false;
-        let before = self.partition.log().ackable_end();
         self.partition.on_flushed(upto);
-        self.partition.log().ackable_end() != before
     }
 
     pub fn is_quarantining(&self) -> bool {

@@ -18,7 +18,7 @@ const FLUSHES_MAX: usize = 8;
 pub(in crate::replicas) struct FlushSchedule {
     /// Partitions to flush, for example because they have rolled a segment.
     due: BTreeSet<PartitionKey>,
-    /// The flushes that `flush.ms` has scheduled, by due time.
+    /// The flushes that `flush.ms` has scheduled, by due time. An entry that differs from its replica's time has no effect.
     timers: BTreeSet<(i64, PartitionKey)>,
 }
 
@@ -27,15 +27,22 @@ impl FlushSchedule {
         self.due.insert(key);
     }
 
-    /// Schedules a flush if the log has rolled a segment or the flush settings require one.
+    /// Schedules a flush if the log has rolled a segment or the flush settings require one. Call it also after those
+    /// settings have changed and after a truncation, which can both leave a replica without its entry.
     #[inline]
     pub fn note_growth(&mut self, replica: &mut Replica, now: Now) {
         if replica.wants_flush() {
             self.due.insert(replica.partition.key);
         }
-        if let Some(due_ms) = replica.start_flush_timer(now) {
+        replica.start_flush_timer(now);
+        if let Some(due_ms) = replica.flush_due_ms() {
             self.timers.insert((due_ms, replica.partition.key));
         }
+    }
+
+    /// Whether `flush.ms` counts for the replica, but no timer would end.
+    pub fn has_overlooked(&self, replica: &Replica) -> bool {
+        replica.flush_due_ms().is_some_and(|due_ms| !self.timers.contains(&(due_ms, replica.partition.key)))
     }
 
     /// Whether a flush waits for a roll or for the flush before it.
@@ -50,9 +57,9 @@ impl FlushSchedule {
     /// Flushes each sealed segment once in the background, so that a crash leaves little to recover. Active segments
     /// are flushed according to `flush.ms`.
     pub fn poll(&mut self, table: &mut ReplicaTable, now: Now, outcomes: &mut Vec<Outcome>) {
-        while let Some((_, key)) = self.timers.first().copied().filter(|(at_ms, _)| *at_ms <= now.mono_ms) {
+        while let Some((at_ms, key)) = self.timers.first().copied().filter(|(at_ms, _)| *at_ms <= now.mono_ms) {
             self.timers.pop_first();
-            if let Some(replica) = table.get_mut(key) {
+            if let Some(replica) = table.get_mut(key).filter(|replica| replica.flush_due_ms() == Some(at_ms)) {
                 replica.on_flush_timer();
                 self.due.insert(key);
             }
@@ -67,7 +74,7 @@ impl FlushSchedule {
                 continue;
             }
             if let Some(work) = replica.begin_flush() {
-                let of = FlushOf::Partition { key, upto: work.upto };
+                let of = FlushOf::Partition { key, incarnation: replica.incarnation(), upto: work.upto };
                 outcomes.push(Outcome::Run(Task::Flush(of), Job::Flush(work)));
             }
         }

@@ -20,7 +20,7 @@ use storage::{CleanStep, CleanWork, FlushWork, Log, RewrittenGroup, StorageError
 use super::dirs::{DirFailure, LogDirs};
 use super::lifecycle::unclaimed::UnclaimedLogs;
 use super::repair::quarantine::Ledger;
-use super::table::ReplicaTable;
+use super::table::{Replica, ReplicaTable};
 use super::{FlushOf, Outcome, ServiceState, Task, World};
 use crate::effect::Job;
 use crate::planted::PlantedFaults;
@@ -85,19 +85,18 @@ impl Upkeep {
         &mut self.scrub
     }
 
-    /// This leaves out [`Upkeep::next_flush_ms`], which also counts while the broker does not serve.
     #[inline]
     pub fn next_deadline(&self) -> i64 {
         let at = self.checkpoints.next_deadline().min(self.retention.next_deadline());
-        at.min(self.cleaner.next_deadline()).min(self.scrub.next_deadline())
-    }
-
-    pub fn next_flush_ms(&self) -> i64 {
-        self.flushes.next_deadline()
+        at.min(self.cleaner.next_deadline()).min(self.scrub.next_deadline()).min(self.flushes.next_deadline())
     }
 
     pub fn has_waiting_flushes(&self) -> bool {
         self.flushes.has_waiting()
+    }
+
+    pub fn has_overlooked_flush(&self, replica: &Replica) -> bool {
+        self.flushes.has_overlooked(replica)
     }
 
     pub fn request_flush(&mut self, key: PartitionKey) {
