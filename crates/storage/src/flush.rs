@@ -22,6 +22,17 @@ use crate::{Evidence, Log, LogDir, MetaProperties, OpenOptions, StorageError};
 /// With `flush.messages=1`, an empty file with this suffix marks a segment until the one before it is flushed. If recovery
 /// finds a gap before a marked segment, nothing behind the gap was acknowledged, and the log ends there.
 pub(crate) const UNFLUSHED: &str = "unflushed";
+/// The kernel writes a dirty page back within this time, and a checkpoint does not stay outdated for that long.
+const DOUBTFUL_MS: i64 = 15 * 60_000;
+
+/// How far a log's flushes have come beyond what its recovery point says.
+#[derive(Default)]
+pub(crate) struct FlushProgress {
+    /// The offset up to which the latest flush covers the log. A truncation lowers it.
+    pub upto: Offset,
+    /// See [`Log::distrust_recovery_point`].
+    is_recovery_point_doubtful: bool,
+}
 
 pub struct FlushWork {
     pub(crate) disk: DiskRef,
@@ -158,6 +169,22 @@ impl Log {
         Ok(())
     }
 
+    /// No record counts as flushed until the next flush, which syncs the last segments again. A crash can leave a recovery point
+    /// that describes other records: those before a truncation, or those of a deleted topic with the same name.
+    pub fn distrust_recovery_point(&mut self) {
+        let written = || self.segments.values().filter(|segment| segment.size > 0);
+        let Some(last_ms) = written().map(|segment| segment.modified_ms).max() else { return };
+        let first = written().find(|segment| segment.modified_ms >= last_ms.saturating_sub(DOUBTFUL_MS));
+        self.mark_unsynced(first.expect("the last one is found").base_offset);
+        (self.dir_is_dirty, self.is_parent_synced, self.flushing.is_recovery_point_doubtful) = (true, false, true);
+    }
+
+    /// The records below this offset are known to be on disk.
+    #[inline]
+    pub fn synced_end(&self) -> Offset {
+        if self.flushing.is_recovery_point_doubtful { Offset::ZERO } else { self.recovery_point }
+    }
+
     /// Roughly what recovery would verify if the process died now.
     pub fn unflushed_bytes(&self) -> u64 {
         self.unflushed_bytes
@@ -167,7 +194,7 @@ impl Log {
     /// [`Log::is_rolling`].
     pub fn begin_flush(&mut self) -> Option<FlushWork> {
         let work = self.flush_work().filter(|_| !self.is_rolling())?;
-        (self.unsynced_from, self.unflushed_bytes, self.flushing_upto) = (None, 0, work.upto);
+        (self.unsynced_from, self.unflushed_bytes, self.flushing.upto) = (None, 0, work.upto);
         (self.dir_is_dirty, self.is_parent_synced) = (false, true);
         self.epochs.on_flush_begun();
         self.unsynced_copies.clear();
@@ -205,7 +232,8 @@ impl Log {
     /// A flush of everything below `upto` has succeeded.
     pub fn on_flushed(&mut self, upto: Offset) {
         // The flush does not cover records that were appended after a truncation during it.
-        self.recovery_point = self.recovery_point.max(upto.min(self.flushing_upto));
+        self.recovery_point = self.recovery_point.max(upto.min(self.flushing.upto));
+        self.flushing.is_recovery_point_doubtful = false;
         let unflushed = self.recovery_point.saturating_add(1)..=self.next_offset;
         for base in self.unflushed_marks.extract_if(.., |base| !unflushed.contains(base)) {
             // A mark that stays has no effect below the recovery point.
@@ -217,7 +245,7 @@ impl Log {
     /// below it are unflushed, and none is unwritten. It ends a batch, because it can become the high watermark.
     pub fn ackable_end(&self) -> Offset {
         let written_end = self.written_end();
-        if self.exceeds_flush_messages(written_end) { self.recovery_point } else { written_end }
+        if self.exceeds_flush_messages(written_end) { self.synced_end() } else { written_end }
     }
 
     /// Whether the log needs a flush before all its records can be acknowledged.
@@ -227,7 +255,7 @@ impl Log {
 
     #[inline]
     fn exceeds_flush_messages(&self, end: Offset) -> bool {
-        self.recovery_point.saturating_add(self.config.flush_messages - 1) < end
+        self.synced_end().saturating_add(self.config.flush_messages - 1) < end
     }
 
     /// Flushes on the calling thread.

@@ -24,6 +24,7 @@ use crate::damage::Damage;
 use crate::disk::{DiskRef, FileRef};
 use crate::disposal::{PendingDeletion, TailCut};
 use crate::epochs::LeaderEpochs;
+use crate::flush::FlushProgress;
 use crate::producers::{ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
 use crate::rebuild::PendingReplay;
@@ -225,8 +226,7 @@ pub struct Log {
     /// Quarantine files that the next flush covers.
     pub(crate) unsynced_copies: Vec<PathBuf>,
     pub(crate) quarantined: Vec<Entry>,
-    /// The offset up to which the latest flush covers the log. A truncation lowers it.
-    pub(crate) flushing_upto: Offset,
+    pub(crate) flushing: FlushProgress,
     pub(crate) size: u64,
     pub(crate) sealed_index_bytes: usize,
     /// The log's size at the last producer snapshot, and the offset of the last interim snapshot,
@@ -730,7 +730,7 @@ impl Log {
             prepared_cut: None,
             unsynced_copies: Vec::new(),
             quarantined: Vec::new(),
-            flushing_upto: Offset::ZERO,
+            flushing: FlushProgress::default(),
             size: 0,
             sealed_index_bytes: 0,
             snapshot_bytes: 0,

@@ -231,7 +231,7 @@ impl Log {
         self.trim_damage();
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);
-        self.flushing_upto = self.flushing_upto.min(end);
+        self.flushing.upto = self.flushing.upto.min(end);
         self.mark_unsynced(last);
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         self.epochs.truncate_from_end(end)?;
@@ -264,7 +264,7 @@ impl Log {
     pub(crate) fn reset_segments(&mut self, offset: Offset, now: Now) -> io::Result<()> {
         self.begin_segments_at(offset, now)?;
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
-        (self.log_start, self.next_offset, self.recovery_point, self.flushing_upto) = (offset, offset, offset, offset);
+        (self.log_start, self.next_offset, self.recovery_point, self.flushing.upto) = (offset, offset, offset, offset);
         self.trim_damage();
         self.unwritten_aborts.clear();
         self.producers.clear(offset);

@@ -17,7 +17,7 @@ impl Cluster {
     /// Sends a batch of this many records with `acks=all` on a connection of its own.
     fn send_batch(&mut self, id: i32, topic_id: Uuid, records: usize) -> ConnId {
         let mut batch = BatchBuilder::new(BatchSpec::default());
-        (0..records).for_each(|_| _ = batch.append(self.now.wall_ms, None, Some(b"waiting"), &[]));
+        (0..records).for_each(|_| batch.append(self.now.wall_ms, None, Some(b"waiting"), &[]));
         let data = PartitionProduceData { records: Some(Records::Inline(batch.build().into())), ..Default::default() };
         let topic_data = vec![TopicProduceData { topic_id, partition_data: vec![data], ..Default::default() }];
         let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data, ..Default::default() };
@@ -168,4 +168,23 @@ fn a_flush_timer_does_not_keep_a_stopping_node_busy() {
     cluster.run(6_000);
     let now_ms = cluster.now.mono_ms;
     assert!(cluster.node(1).expect("it still closes its log").next_deadline() > now_ms);
+}
+
+/// A crash can leave such a checkpoint after a truncation, or after a topic was deleted and created again.
+#[test]
+fn a_recovery_point_does_not_stand_in_for_a_flush_after_a_crash() {
+    let mut cluster = Cluster::new(1);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("flush.messages", "1")]);
+    cluster.hang_disk(1, PARTITION_DIR);
+    cluster.send_batch(1, topic, 1);
+    cluster.run(100);
+    cluster.kill(1);
+    cluster.members[&1].disk.put("/data/recovery-point-offset-checkpoint", b"0\n1\nt 0 1\n");
+    cluster.start(1);
+    cluster.run_until_ready();
+    assert_eq!(cluster.fetch(1, topic, 0).1.len(), 0, "the record is not flushed yet");
+    cluster.release_disks();
+    cluster.run(100);
+    assert_eq!(cluster.fetch(1, topic, 0).1.len(), 1);
 }

@@ -48,6 +48,8 @@ pub(super) enum Change {
         dir: PathBuf,
         lane: Arc<Lane>,
         mark: Arc<PathBuf>,
+        /// If the other lane has had more failures by then, this change fails and `dir` keeps its name.
+        failures_max: u64,
     },
 }
 
@@ -90,9 +92,9 @@ impl Change {
             | Change::SyncFile(path)
             | Change::SyncDir(path)
             | Change::SetModified(path, _)
-            | Change::AwaitWrites { dir: path, .. }
-            | Change::AwaitMark { dir: path, .. } => path,
-            Change::Mark(path) => path,
+            | Change::AwaitWrites { dir: path, .. } => path,
+            // A failure is the other disk's.
+            Change::Mark(path) | Change::AwaitMark { mark: path, .. } => path,
         }
     }
 
@@ -122,8 +124,12 @@ impl Change {
                 Ok(())
             }
             Change::Mark(_) => Ok(()),
-            Change::AwaitMark { lane, mark, .. } => {
-                lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))
+            Change::AwaitMark { dir, lane, mark, failures_max } => {
+                lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))?;
+                match lane.failures() > *failures_max {
+                    true => Err(io::Error::other(format!("it may not be on disk, so {} is kept", dir.display()))),
+                    false => Ok(()),
+                }
             }
         }
     }
@@ -131,9 +137,13 @@ impl Change {
     /// Whether this change must be dropped after `failed`. The original segments of a compaction
     /// must stay if their replacement could not be renamed.
     fn depends_on(&self, failed: &Change) -> bool {
-        matches!(failed, Change::Rename { .. })
-            && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
-            && self.path().parent() == failed.path().parent()
+        match (failed, self) {
+            (Change::Rename { .. }, Change::Rename { .. } | Change::RemoveFile(..)) => {
+                self.path().parent() == failed.path().parent()
+            }
+            (Change::AwaitMark { dir, .. }, Change::Rename { from, .. }) => from == dir,
+            _ => false,
+        }
     }
 }
 
@@ -144,6 +154,8 @@ struct State {
     running: Option<Arc<Change>>,
     /// The number of changes that have begun.
     started: u64,
+    /// The number of changes that have failed.
+    failures: u64,
     /// The first unreported failure. It happened in a caller that was running the queue for an
     /// unrelated path.
     failure: Option<io::Error>,
@@ -196,6 +208,10 @@ impl Lane {
     #[inline]
     pub fn needs_worker(&self) -> bool {
         self.has_changes.load(Ordering::Acquire) && !self.is_claimed.load(Ordering::Acquire) && self.has_work()
+    }
+
+    pub fn failures(&self) -> u64 {
+        self.state().failures
     }
 
     pub fn has_pending_sync(&self) -> bool {
@@ -257,6 +273,7 @@ impl Lane {
         let mut state = self.state();
         state.running = None;
         if result.is_err() {
+            state.failures += 1;
             state.waiting.retain(|later| !later.depends_on(&change));
         }
         self.has_changes.store(state.is_busy(), Ordering::Release);

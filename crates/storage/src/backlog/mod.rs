@@ -66,10 +66,20 @@ impl Backlog {
 
     /// Later changes on the disk of `then` wait for the changes so far on the disk of `first`.
     pub fn order(&self, first: &Path, then: &Path) {
+        self.order_if_intact(first, then, u64::MAX);
+    }
+
+    /// How many changes have failed on the disk of this path.
+    pub fn failures(&self, path: &Path) -> u64 {
+        self.lane(path).failures()
+    }
+
+    /// Like [`Backlog::order`], but `then` is not renamed if the disk of `first` has had more than this many [`Backlog::failures`].
+    pub fn order_if_intact(&self, first: &Path, then: &Path, failures_max: u64) {
         let (lane, mark) = (self.lane(first).clone(), Arc::new(first.to_owned()));
         if !Arc::ptr_eq(&lane, self.lane(then)) {
             lane.put(Change::Mark(mark.clone()));
-            self.put(Change::AwaitMark { dir: then.to_owned(), lane, mark });
+            self.lane(then).put(Change::AwaitMark { dir: then.to_owned(), lane, mark, failures_max });
         }
     }
 }

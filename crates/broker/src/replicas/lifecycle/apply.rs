@@ -216,7 +216,7 @@ impl Replicas {
         let log_config = self.log_config(key, &topic_config, world);
         let (claimed, copy) =
             self.unclaimed.claim(key, topic, state, &mut self.new, &mut lifecycle_context!(self), world)?;
-        let Some(UnclaimedLog { mut log, dir, high_watermark, .. }) = claimed else {
+        let Some(UnclaimedLog { mut log, dir, high_watermark, was_closed, .. }) = claimed else {
             let placement = Placement { table: &self.table, dirs: &self.dirs, service: self.service };
             self.new.make_log(key, topic, state, log_config, &mut self.futures, placement, world);
             return Ok(false);
@@ -225,6 +225,9 @@ impl Replicas {
             log.adopt(key.topic_id)?;
         }
         log.update_config(log_config);
+        if !was_closed && topic_config.flush_messages.min(topic_config.flush_ms) < i64::MAX {
+            log.distrust_recovery_point();
+        }
         if !self.planted.write_under_lock.is_on() {
             log.defer_writes(self.dirs.writes(dir), key);
         }
@@ -407,7 +410,7 @@ impl Replicas {
             Ok(mut log) if is_wanted => {
                 self.new.forget_stray(key);
                 self.on_quarantined(log.take_quarantined(), world);
-                let found = UnclaimedLog { log, dir, high_watermark: Offset::ZERO, is_future: false };
+                let found = UnclaimedLog { log, dir, high_watermark: Offset::ZERO, is_future: false, was_closed: true };
                 self.unclaimed.add(name.clone(), found);
             }
             Ok(log) if log.size_bytes() > 0 => removal::set_log_aside(

@@ -200,14 +200,12 @@ impl UnclaimedLogs {
                 cx,
             );
         }
-        if log.is_none() {
-            let abandoned = copies.iter().position(|found| is_abandoned(found, state, cx.dirs, world));
-            if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
-                tracing::info!(topic, partition = key.partition, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
-                let to = cx.dirs[found.dir].path.join(storage::partition_dir(topic, key.partition));
-                found.log.rename_to(&to)?;
-                log = Some(found);
-            }
+        let promoted = copies.iter().position(|copy| match &log {
+            Some(original) => copy.dir != original.dir && continues(&copy.log, &original.log),
+            None => is_abandoned(copy, state, cx.dirs, world),
+        });
+        if let Some(at) = promoted {
+            log = Some(promote(copies.remove(at), log, topic, key.partition, new_replicas, cx)?);
         }
         if let Some(found) = &mut log {
             // An operator can rename such a copy too.
@@ -281,7 +279,13 @@ impl UnclaimedLogs {
                 // The ledger is read from the directory once all logs are open.
                 log.take_quarantined();
                 log.set_cleaned_upto(stored.cleaned_upto);
-                let found = UnclaimedLog { log: *log, dir: index, high_watermark: stored.high_watermark, is_future };
+                let found = UnclaimedLog {
+                    log: *log,
+                    dir: index,
+                    high_watermark: stored.high_watermark,
+                    is_future,
+                    was_closed: stored.was_closed,
+                };
                 self.add(id, found);
             }
             Err(error) if has_too_many_files(&error.error) || !dirs[index].is_healthy() => {
@@ -311,6 +315,37 @@ fn sort_by_completeness(logs: &mut [UnclaimedLog], assigned: Option<Uuid>, dirs:
     logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
         (log.end_offset() > Offset::ZERO, log.latest_epoch(), log.end_offset(), assigned == Some(dirs[*dir].id))
     });
+}
+
+/// Makes a future log the replica's log, and keeps the original as a stray.
+fn promote(
+    mut copy: UnclaimedLog,
+    original: Option<UnclaimedLog>,
+    topic: &str,
+    partition: i32,
+    new_replicas: &mut NewReplicas,
+    cx: &mut LifecycleContext<'_>,
+) -> Result<UnclaimedLog, StorageError> {
+    tracing::info!(topic, partition, dir = %copy.log.dir().display(), "the future replica of an interrupted move is promoted");
+    let to = cx.dirs[copy.dir].path.join(storage::partition_dir(topic, partition));
+    if let Some(UnclaimedLog { log, .. }) = original {
+        let (from, why) = (log.dir().to_owned(), "its copy in another log directory has later records");
+        removal::set_log_aside(log, StrayKind::Other, why, new_replicas, cx);
+        // Kafka refuses to start if it finds both names.
+        cx.dirs.backlog().order(&from, &to);
+    }
+    copy.log.rename_to(&to)?;
+    Ok(copy)
+}
+
+/// Whether a future log agrees with its original and has later records. A move's copy takes appends as soon as it has replaced
+/// the original, and a crash can come before their directories are renamed.
+fn continues(copy: &Log, original: &Log) -> bool {
+    let last = original.end_offset() - 1;
+    copy.end_offset() > original.end_offset()
+        && copy.damage().is_none()
+        && copy.epochs().epoch_at(last) == original.epochs().epoch_at(last)
+        && copy.latest_epoch() >= original.latest_epoch()
 }
 
 /// Has a worker describe the stray logs. [`Outcome::Strays`] follows. A list without an offline directory would mislead.

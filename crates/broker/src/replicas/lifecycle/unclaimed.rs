@@ -18,6 +18,8 @@ pub(in crate::replicas) struct UnclaimedLog {
     pub high_watermark: Offset,
     /// The log belongs to a future replica.
     pub is_future: bool,
+    /// The log is new, or a shutdown has closed it.
+    pub was_closed: bool,
 }
 
 #[derive(Default)]

@@ -144,7 +144,7 @@ impl Replica {
         let log = self.partition.log();
         self.topic_config.flush_ms != i64::MAX
             && self.unflushed_since_ms.is_none()
-            && log.recovery_point() < log.end_offset()
+            && log.synced_end() < log.end_offset()
     }
 
     #[inline]
