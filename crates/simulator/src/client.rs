@@ -16,9 +16,9 @@ use crate::acl_admin::AclAdmin;
 use crate::acl_probe::AclProbe;
 use crate::bit_flips::FlipReader;
 use crate::checkers::{Checker, Checkers};
+use crate::config_changer::ConfigChanger;
 use crate::consumer::Consumer;
 use crate::creator::Creator;
-use crate::late_messages::MinIsrChanger;
 use crate::network::{CLIENT_PORT, INTERNAL_PORT};
 use crate::producer::Producer;
 use crate::reader::Reader;
@@ -92,7 +92,7 @@ pub struct Reply<'a> {
 pub enum Role {
     Creator(Creator),
     Reassigner(Reassigner),
-    MinIsrChanger(MinIsrChanger),
+    ConfigChanger(ConfigChanger),
     Producer(Producer),
     Consumer(Consumer),
     Transactor(Box<Transactor>),
@@ -109,7 +109,7 @@ impl Role {
     /// The topics for which the role needs metadata.
     fn topics(&self) -> Vec<&'static str> {
         match self {
-            Role::Creator(_) | Role::Reassigner(_) | Role::MinIsrChanger(_) | Role::AclAdmin(_) | Role::AclProbe(_) => {
+            Role::Creator(_) | Role::Reassigner(_) | Role::ConfigChanger(_) | Role::AclAdmin(_) | Role::AclProbe(_) => {
                 Vec::new()
             }
             Role::Producer(_) | Role::Consumer(_) | Role::FlipReader(_) => vec![TOPIC],
@@ -131,14 +131,14 @@ impl Role {
         let metadata_cache = match (&mut *self, known) {
             (Role::Creator(creator), _) => return creator.next_request(now),
             (Role::Reassigner(reassigner), _) => return reassigner.next_request(now),
-            (Role::MinIsrChanger(changer), _) => return changer.next_request(now),
+            (Role::ConfigChanger(changer), _) => return changer.next_request(now),
             (Role::AclAdmin(acl_admin), _) => return acl_admin.next_request(now, &mut checkers.acls),
             (Role::AclProbe(acl_probe), _) => return acl_probe.next_request(now, checkers),
             (role, None) => return Ok(metadata_request(&role.topics())),
             (_, Some(metadata_cache)) => metadata_cache,
         };
         match self {
-            Role::Creator(_) | Role::Reassigner(_) | Role::MinIsrChanger(_) | Role::AclAdmin(_) | Role::AclProbe(_) => {
+            Role::Creator(_) | Role::Reassigner(_) | Role::ConfigChanger(_) | Role::AclAdmin(_) | Role::AclProbe(_) => {
                 unreachable!("these roles need no metadata")
             }
             Role::Producer(producer) => producer.next_request(metadata_cache, now),
@@ -157,7 +157,7 @@ impl Role {
         match self {
             Role::Creator(creator) => creator.on_response(frame, now),
             Role::Reassigner(reassigner) => reassigner.on_response(frame, now),
-            Role::MinIsrChanger(changer) => changer.on_response(frame, now),
+            Role::ConfigChanger(changer) => changer.on_response(frame, now),
             Role::Producer(producer) => producer.on_response(reply.key, frame, now, checkers),
             Role::Consumer(consumer) => consumer.on_response(frame, checkers),
             Role::Reader(reader) => reader.on_response(reply, checkers),

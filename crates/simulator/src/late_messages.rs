@@ -5,11 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use protocol::api::ApiKey;
-use protocol::messages::IncrementalAlterConfigsRequest;
-use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use protocol::time::Now;
 
-use crate::client::{ClientRequest, TOPIC, To, accept, decoded, frame};
 use crate::faults::Faults;
 use crate::plan::{Extra, Plan};
 use crate::simulation::{self, FAULTS_MS, RECOVERY_MS};
@@ -81,42 +77,5 @@ pub fn run(world: &mut World, plan: &Plan) {
         faults.heal(world);
         // A transactional loop is slower than the producers, and the rare faults let those get further ahead.
         simulation::recover(world, if plan.extra == Extra::Loop { 2 * RECOVERY_MS } else { RECOVERY_MS });
-    }
-}
-
-/// A client that keeps changing `min.insync.replicas` between 2 and 3.
-pub struct MinIsrChanger {
-    rng: fastrand::Rng,
-    next_at_ms: i64,
-    is_raised: bool,
-}
-
-impl MinIsrChanger {
-    const VERSION: i16 = 1;
-
-    pub fn new(seed: u64) -> Self {
-        MinIsrChanger { rng: fastrand::Rng::with_seed(seed), next_at_ms: 0, is_raised: false }
-    }
-
-    /// Returns the next request, or the time at which there will be one.
-    pub fn next_request(&self, now: Now) -> Result<ClientRequest, i64> {
-        if now.mono_ms < self.next_at_ms {
-            return Err(self.next_at_ms);
-        }
-        let value = Some(if self.is_raised { "2" } else { "3" }.into());
-        let configs = vec![AlterableConfig { name: "min.insync.replicas".into(), value, ..Default::default() }];
-        let resource =
-            AlterConfigsResource { resource_type: 2, resource_name: TOPIC.into(), configs, ..Default::default() };
-        let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-        let key = ApiKey::IncrementalAlterConfigs;
-        Ok(ClientRequest::new(To::AnyNode, key, frame(key, Self::VERSION, &request)))
-    }
-
-    pub fn on_response(&mut self, frame: &[u8], now: Now) -> Result<(), String> {
-        let response = decoded::<IncrementalAlterConfigsRequest<'_>>(frame, Self::VERSION)?;
-        accept(response.responses.first().map_or(-1, |resource| resource.error_code))?;
-        self.is_raised = !self.is_raised;
-        self.next_at_ms = now.mono_ms + self.rng.i64(0..800);
-        Ok(())
     }
 }

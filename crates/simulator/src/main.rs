@@ -10,6 +10,7 @@ mod bit_flips;
 mod causes;
 mod checkers;
 mod client;
+mod config_changer;
 mod consumer;
 mod coordinators;
 mod creator;

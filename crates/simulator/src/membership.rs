@@ -315,10 +315,9 @@ impl Membership {
         if !self.is_from_coordinator(reply, checkers) {
             return;
         }
-        let now_ms = reply.now.mono_ms;
         for partition in self.owned.intersection(&self.target) {
             let place = (self.group.clone(), *partition);
-            checkers.groups.on_owned(&place, &self.owner, reply.sent_ms + LEASE_MS, now_ms);
+            checkers.groups.on_owned(&place, &self.owner, (reply.sent_ms, reply.now.mono_ms), LEASE_MS);
         }
     }
 

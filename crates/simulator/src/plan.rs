@@ -4,10 +4,11 @@ use crate::acl_admin::AclAdmin;
 use crate::acl_probe::AclProbe;
 use crate::bit_flips::FlipReader;
 use crate::client::{Client, LEDGER, OUTPUT, PARTITIONS, Role, TOPIC};
+use crate::config_changer::ConfigChanger;
 use crate::consumer::Consumer;
 use crate::creator::Creator;
 use crate::drills::{DRILLS, Drill};
-use crate::late_messages::{self, MinIsrChanger};
+use crate::late_messages;
 use crate::membership::{Membership, Protocol, streams};
 use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
@@ -152,6 +153,11 @@ impl Plan {
         self.has_late_messages() && self.choice(23, 2) == 0
     }
 
+    /// Two clients keep changing `flush.messages` and `flush.ms`. A run that relies on the flushes has neither.
+    fn changes_flushes(&self) -> bool {
+        self.has_late_messages() && !self.changes_min_isr() && !self.is_flushed
+    }
+
     /// The topics are tiered, and [`tiered`] injects the faults.
     pub fn tiered(&self) -> Option<Scenario> {
         Scenario::of(self.seed)
@@ -256,8 +262,16 @@ impl Plan {
             let new = if self.has_authorizer() { Client::super_user } else { Client::new };
             world.add_client(new(Role::Reassigner(Reassigner::new(seed)), NODES, seed + 30));
         }
+        let mut change = |key, values, offset| {
+            let changer = ConfigChanger::new(key, values, seed + offset);
+            world.add_client(Client::new(Role::ConfigChanger(changer), NODES, seed + 35 + offset));
+        };
         if self.changes_min_isr() {
-            world.add_client(Client::new(Role::MinIsrChanger(MinIsrChanger::new(seed)), NODES, seed + 35));
+            change("min.insync.replicas", &["3", "2"], 0);
+        }
+        if self.changes_flushes() {
+            change("flush.messages", &["1", "1000", "3"], 1);
+            change("flush.ms", &["3600000", "5", "300"], 2);
         }
         match self.extra {
             Extra::None => {}

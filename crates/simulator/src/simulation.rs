@@ -179,7 +179,7 @@ pub fn recover(world: &mut World, recovery_ms: i64) {
             Role::AclAdmin(acl_admin) => acl_admin.is_draining = true,
             Role::Share(client) => client.drain(),
             Role::Tiered(client) => client.drain(),
-            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) | Role::MinIsrChanger(_) => {}
+            Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) | Role::ConfigChanger(_) => {}
         }
     }
     world.wake_clients();

@@ -16,6 +16,8 @@ struct Partition {
     owners: BTreeMap<String, i64>,
     /// Each owner and the time at which it acquired the partition, oldest first.
     acquired: Vec<(String, i64)>,
+    /// When each member sent its last request that was answered with the partition, even if the answer came too late for a lease.
+    confirmed_ms: BTreeMap<String, i64>,
     /// The largest offset whose commit was acknowledged.
     committed: Option<i64>,
     /// Every offset that a member has tried to commit.
@@ -39,11 +41,13 @@ impl Groups {
     }
 
     /// The coordinator has assigned a partition to a member, or confirmed the assignment.
-    pub fn on_owned(&mut self, key: &GroupPartition, owner: &str, until_ms: i64, now_ms: i64) {
+    /// The pair holds the times of the request and of the response.
+    pub fn on_owned(&mut self, key: &GroupPartition, owner: &str, (sent_ms, now_ms): (i64, i64), lease_ms: i64) {
+        let (partition, until_ms) = (self.partition(key), sent_ms + lease_ms);
+        partition.confirmed_ms.insert(owner.to_owned(), sent_ms);
         if until_ms <= now_ms {
             return;
         }
-        let partition = self.partition(key);
         partition.owners.retain(|_, until_ms| *until_ms > now_ms);
         if let Some(until) = partition.owners.get_mut(owner) {
             *until = until_ms.max(*until);
@@ -72,7 +76,10 @@ impl Groups {
         partition.committed = partition.committed.max(Some(offset));
         let own = partition.acquired.iter().rposition(|(of, _)| of == owner);
         let since = own.map_or(partition.acquired.len(), |own| own + 1);
-        let successor = partition.acquired.get(since..).into_iter().flatten().find(|(_, at_ms)| *at_ms < sent_ms);
+        // The coordinator has given the partition back to this member after any acquisition before that time.
+        let unconfirmed = partition.confirmed_ms.get(owner).copied().unwrap_or(i64::MIN)..sent_ms;
+        let successor =
+            partition.acquired.get(since..).into_iter().flatten().find(|(_, at_ms)| unconfirmed.contains(at_ms));
         if let Some((successor, at_ms)) = successor {
             self.violations.push(format!(
                 "{owner} has committed {offset} of {key:?} at {sent_ms}, but {successor} has owned it since {at_ms}"
