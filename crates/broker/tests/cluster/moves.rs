@@ -1,8 +1,5 @@
 //! Replicas that move between the directories of a broker (AlterReplicaLogDirs).
 
-use std::io::ErrorKind;
-use std::path::PathBuf;
-
 use protocol::PartitionKey;
 use protocol::messages::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 
@@ -144,56 +141,58 @@ fn the_flush_of_a_cancelled_copy_does_not_count_for_the_next_one() {
     assert_eq!(cluster.values(1, topic), ["a"]);
 }
 
-/// Moves a replica with one record that is appended after the copy's first flush. Returns the old directory.
-fn move_until_swap(cluster: &mut Cluster, before_swap: impl FnOnce(&mut Cluster, &str)) -> (Uuid, String) {
-    cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("file.delete.delay.ms", "0")]);
-    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
-    let from = cluster.place(1, "t", 0).expect("it rests");
-    cluster.hang_disk(1, &format!("{}/t-0.", other(&from)));
-    assert_eq!(cluster.alter_dir(1, "t", 0, other(&from)), ErrorCode::None);
-    cluster.run(500);
-    assert_eq!(cluster.produce(1, topic, "b").0, ErrorCode::None);
-    cluster.run(500);
-    cluster.release_disks();
-    before_swap(cluster, other(&from));
-    cluster.run(2_000);
-    (topic, from)
-}
-
+/// The directories are those of a crash before the renames of a move, while a second move has copied only a part.
 #[test]
 fn a_start_keeps_the_records_that_a_copy_has_taken_before_its_rename() {
-    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
-    let mut original = None;
-    let (topic, from) = move_until_swap(&mut cluster, |cluster, _| original = Some(cluster.members[&1].disk.fork()));
-    assert_eq!(cluster.produce(1, topic, "c"), (ErrorCode::None, 2));
-    cluster.kill(1);
-    // These are the directories of a crash before both renames.
-    let (to, original) = (other(&from), original.expect("a copy of the disk"));
-    cluster.rename(1, &format!("{to}/t-0"), &format!("{to}/{}", storage::future_dir("t", 0, Uuid::ONE)));
-    for path in original.paths().into_iter().filter(|path| path.starts_with(format!("{from}/t-0"))) {
-        cluster.members[&1].disk.put(&path, &original.read(&path).expect("it exists"));
-    }
-    cluster.start(1);
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more", "/third"]);
     cluster.run_until_ready();
-    cluster.run(2_000);
-    assert_eq!((cluster.values(1, topic).concat(), cluster.place(1, "t", 0).as_deref()), ("abc".to_owned(), Some(to)));
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    let from = format!("{}/t-0", cluster.place(1, "t", 0).expect("it rests"));
+    let stages = ["a", "b", "c"].map(|value| {
+        assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None);
+        cluster.run(100);
+        cluster.members[&1].disk.fork()
+    });
+    let dirs = Vec::from_iter(["/data", "/more", "/third"].into_iter().filter(|dir| !from.starts_with(dir)));
+    for (shorter, longer) in [(dirs[0], dirs[1]), (dirs[1], dirs[0])] {
+        cluster.kill(1);
+        let disk = &cluster.members[&1].disk;
+        let logs = disk.paths().into_iter().filter(|path| path.to_string_lossy().contains("/t-0"));
+        logs.for_each(|file| _ = disk.remove_dir_all(file.parent().expect("a directory")));
+        let future = |dir: &str| format!("{dir}/{}", storage::future_dir("t", 0, Uuid::ONE));
+        for (stage, to) in stages.iter().zip([from.clone(), future(shorter), future(longer)]) {
+            for path in stage.paths().into_iter().filter(|path| path.starts_with(&from)) {
+                disk.put(
+                    Path::new(&to).join(path.file_name().expect("a file")),
+                    &stage.read(&path).expect("it exists"),
+                );
+            }
+        }
+        cluster.start(1);
+        cluster.run_until_ready();
+        cluster.run(2_000);
+        assert_eq!(cluster.values(1, topic), ["a", "b", "c"], "the longer copy is in {longer}");
+    }
 }
 
 #[test]
 fn the_original_stays_if_the_last_sync_of_its_copy_fails() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.fatal = Some(Vec::new());
-    let (_, from) = move_until_swap(&mut cluster, |cluster, to| {
-        let disk = &cluster.members[&1].disk;
-        let is_copy = |path: &&PathBuf| path.starts_with(to) && path.to_string_lossy().contains("-future/");
-        let paths = disk.paths();
-        disk.plant(
-            paths.iter().find(is_copy).and_then(|file| file.parent()).expect("a copy"),
-            Op::Sync,
-            ErrorKind::Other,
-        );
-    });
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("file.delete.delay.ms", "0")]);
+    let from = cluster.place(1, "t", 0).expect("it rests");
+    cluster.hang_disk(1, &format!("{}/t-0.", other(&from)));
+    assert_eq!(cluster.alter_dir(1, "t", 0, other(&from)), ErrorCode::None);
+    for value in ["before the copy's first flush", "after it"] {
+        assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None);
+        cluster.run(500);
+    }
+    cluster.release_disks();
+    let disk = &cluster.members[&1].disk;
+    let copy = disk.paths().into_iter().find(|path| path.to_string_lossy().contains("-future/")).expect("a copy");
+    disk.plant(copy.parent().expect("its directory"), Op::Sync, std::io::ErrorKind::Other);
+    cluster.run(2_000);
     assert!(cluster.members[&1].disk.exists(Path::new(&format!("{from}/t-0/00000000000000000000.log"))));
 }
 

@@ -15,6 +15,8 @@ use crate::writes::{SegmentFile, WriteQueue};
 
 /// The limit of changes for one run of a worker, because other work waits for that worker.
 const CHANGES_PER_RUN: usize = 256;
+/// A lane remembers this many failed syncs for the lanes that wait for it.
+const FAILED_SYNCS_MAX: usize = 10_000;
 
 pub(super) enum Change {
     Rename {
@@ -48,8 +50,8 @@ pub(super) enum Change {
         dir: PathBuf,
         lane: Arc<Lane>,
         mark: Arc<PathBuf>,
-        /// If the other lane has had more failures by then, this change fails and `dir` keeps its name.
-        failures_max: u64,
+        /// If a sync within the mark's path has failed, this change fails too and `dir` keeps its name.
+        needs_syncs: bool,
     },
 }
 
@@ -124,11 +126,14 @@ impl Change {
                 Ok(())
             }
             Change::Mark(_) => Ok(()),
-            Change::AwaitMark { dir, lane, mark, failures_max } => {
+            Change::AwaitMark { dir, lane, mark, needs_syncs } => {
                 lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))?;
-                match lane.failures() > *failures_max {
-                    true => Err(io::Error::other(format!("it may not be on disk, so {} is kept", dir.display()))),
-                    false => Ok(()),
+                let state = lane.state();
+                match state.failed_syncs.iter().find(|(path, _)| *needs_syncs && is_within(path, mark)) {
+                    Some((_, kind)) => {
+                        Err(io::Error::new(*kind, format!("its sync failed, so {} is kept", dir.display())))
+                    }
+                    None => Ok(()),
                 }
             }
         }
@@ -154,8 +159,8 @@ struct State {
     running: Option<Arc<Change>>,
     /// The number of changes that have begun.
     started: u64,
-    /// The number of changes that have failed.
-    failures: u64,
+    /// The last syncs that have failed.
+    failed_syncs: VecDeque<(PathBuf, io::ErrorKind)>,
     /// The first unreported failure. It happened in a caller that was running the queue for an
     /// unrelated path.
     failure: Option<io::Error>,
@@ -208,10 +213,6 @@ impl Lane {
     #[inline]
     pub fn needs_worker(&self) -> bool {
         self.has_changes.load(Ordering::Acquire) && !self.is_claimed.load(Ordering::Acquire) && self.has_work()
-    }
-
-    pub fn failures(&self) -> u64 {
-        self.state().failures
     }
 
     pub fn has_pending_sync(&self) -> bool {
@@ -272,8 +273,11 @@ impl Lane {
         let result = change.execute(&*self.disk);
         let mut state = self.state();
         state.running = None;
-        if result.is_err() {
-            state.failures += 1;
+        if let Err(error) = &result {
+            if let Change::SyncFile(path) | Change::SyncDir(path) = &*change {
+                state.failed_syncs.push_front((path.clone(), error.kind()));
+                state.failed_syncs.truncate(FAILED_SYNCS_MAX);
+            }
             state.waiting.retain(|later| !later.depends_on(&change));
         }
         self.has_changes.store(state.is_busy(), Ordering::Release);

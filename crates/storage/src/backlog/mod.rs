@@ -66,20 +66,19 @@ impl Backlog {
 
     /// Later changes on the disk of `then` wait for the changes so far on the disk of `first`.
     pub fn order(&self, first: &Path, then: &Path) {
-        self.order_if_intact(first, then, u64::MAX);
+        self.await_lane(first, then, false);
     }
 
-    /// How many changes have failed on the disk of this path.
-    pub fn failures(&self, path: &Path) -> u64 {
-        self.lane(path).failures()
+    /// Like [`Backlog::order`], but `then` is not renamed if a sync within `first` has failed.
+    pub fn order_if_synced(&self, first: &Path, then: &Path) {
+        self.await_lane(first, then, true);
     }
 
-    /// Like [`Backlog::order`], but `then` is not renamed if the disk of `first` has had more than this many [`Backlog::failures`].
-    pub fn order_if_intact(&self, first: &Path, then: &Path, failures_max: u64) {
+    fn await_lane(&self, first: &Path, then: &Path, needs_syncs: bool) {
         let (lane, mark) = (self.lane(first).clone(), Arc::new(first.to_owned()));
         if !Arc::ptr_eq(&lane, self.lane(then)) {
             lane.put(Change::Mark(mark.clone()));
-            self.lane(then).put(Change::AwaitMark { dir: then.to_owned(), lane, mark, failures_max });
+            self.lane(then).put(Change::AwaitMark { dir: then.to_owned(), lane, mark, needs_syncs });
         }
     }
 }
@@ -324,6 +323,21 @@ mod tests {
         backlog.order(Path::new("/d"), Path::new("/e"));
         rename("/e/b", "/e/c");
         assert!(backlog.exists(Path::new("/e/c")) && inner.exists(Path::new("/d/b")));
+    }
+
+    #[test]
+    fn only_a_failed_sync_of_the_copy_keeps_its_original() {
+        for (failing, is_kept) in [("/e/copy/a", true), ("/e/other/a", false)] {
+            let inner = MemDisk::new();
+            let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into(), "/e".into()]);
+            ["/d/original/a", "/e/copy/a", "/e/other/a"].into_iter().for_each(|path| file(&*backlog, path, b""));
+            inner.plant(failing, Op::Sync, io::ErrorKind::Other);
+            ["/e/other/a", "/e/copy/a"].into_iter().for_each(|path| backlog.sync_file_later(Path::new(path)).unwrap());
+            backlog.order_if_synced(Path::new("/e/copy"), Path::new("/d/original"));
+            backlog.rename_later(Path::new("/d/original"), Path::new("/d/deleted"), TEST_PERMIT).unwrap();
+            assert!(backlog.finish().is_err());
+            assert_eq!(inner.exists(Path::new("/d/original/a")), is_kept, "{failing}");
+        }
     }
 
     #[test]

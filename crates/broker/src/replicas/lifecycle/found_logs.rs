@@ -200,11 +200,7 @@ impl UnclaimedLogs {
                 cx,
             );
         }
-        let promoted = copies.iter().position(|copy| match &log {
-            Some(original) => copy.dir != original.dir && continues(&copy.log, &original.log),
-            None => is_abandoned(copy, state, cx.dirs, world),
-        });
-        if let Some(at) = promoted {
+        if let Some(at) = copy_to_promote(log.as_ref(), &copies, |copy| is_abandoned(copy, state, cx.dirs, world)) {
             log = Some(promote(copies.remove(at), log, topic, key.partition, new_replicas, cx)?);
         }
         if let Some(found) = &mut log {
@@ -315,6 +311,19 @@ fn sort_by_completeness(logs: &mut [UnclaimedLog], assigned: Option<Uuid>, dirs:
     logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
         (log.end_offset() > Offset::ZERO, log.latest_epoch(), log.end_offset(), assigned == Some(dirs[*dir].id))
     });
+}
+
+/// Returns the longest copy that continues the original or, if that is gone, an abandoned copy. A second move can begin before
+/// the first one's directories are renamed, so there may be several.
+fn copy_to_promote(
+    original: Option<&UnclaimedLog>,
+    copies: &[UnclaimedLog],
+    is_abandoned: impl Fn(&UnclaimedLog) -> bool,
+) -> Option<usize> {
+    let abandoned = copies.iter().position(is_abandoned).filter(|_| original.is_none());
+    let base = original.or(abandoned.map(|at| &copies[at]))?;
+    let longer = copies.iter().enumerate().filter(|(_, copy)| copy.dir != base.dir && continues(&copy.log, &base.log));
+    longer.max_by_key(|(_, copy)| copy.log.end_offset()).map(|(at, _)| at).or(abandoned)
 }
 
 /// Makes a future log the replica's log, and keeps the original as a stray.

@@ -434,7 +434,7 @@ impl FutureReplicas {
         let FutureReplica { mut log, dir, .. } = *future;
         log.inherit_compaction(replica.partition.log());
         let to = cx.dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.partition));
-        let (mut failed, earlier_failures) = (Vec::new(), cx.dirs.backlog().failures(&to));
+        let (mut failed, copy) = (Vec::new(), log.dir().to_owned());
         let mut old = match replica.partition.replace_log(log) {
             Ok(old) => old,
             Err(error) => {
@@ -446,7 +446,7 @@ impl FutureReplicas {
         let from = old.dir().to_owned();
         old.cancel_writes();
         // The original is retired only once the copy is synced.
-        cx.dirs.backlog().order_if_intact(&to, &from, earlier_failures);
+        cx.dirs.backlog().order_if_synced(&copy, &from);
         let due_ms = world.now.mono_ms.saturating_add(replica.topic_config().file_delete_delay_ms);
         if let Err(error) = cx.dirs.delete_log(&from, Deletion::Duplicate, id, due_ms) {
             // The replica is already safe in its new directory.
