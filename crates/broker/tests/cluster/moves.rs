@@ -141,38 +141,47 @@ fn the_flush_of_a_cancelled_copy_does_not_count_for_the_next_one() {
     assert_eq!(cluster.values(1, topic), ["a"]);
 }
 
-/// The directories are those of a crash before the renames of a move, while a second move has copied only a part.
-#[test]
-fn a_start_keeps_the_records_that_a_copy_has_taken_before_its_rename() {
+/// Starts a broker on a log with one record, and on two copies with two and three. Returns the records that it then serves.
+fn start_with_longer_copies(has_moved: bool, is_second_longer: bool) -> Vec<String> {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more", "/third"]);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 1);
     let from = format!("{}/t-0", cluster.place(1, "t", 0).expect("it rests"));
     let stages = ["a", "b", "c"].map(|value| {
         assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None);
-        cluster.run(100);
         cluster.members[&1].disk.fork()
     });
-    let dirs = Vec::from_iter(["/data", "/more", "/third"].into_iter().filter(|dir| !from.starts_with(dir)));
-    for (shorter, longer) in [(dirs[0], dirs[1]), (dirs[1], dirs[0])] {
-        cluster.kill(1);
-        let disk = &cluster.members[&1].disk;
-        let logs = disk.paths().into_iter().filter(|path| path.to_string_lossy().contains("/t-0"));
-        logs.for_each(|file| _ = disk.remove_dir_all(file.parent().expect("a directory")));
-        let future = |dir: &str| format!("{dir}/{}", storage::future_dir("t", 0, Uuid::ONE));
-        for (stage, to) in stages.iter().zip([from.clone(), future(shorter), future(longer)]) {
-            for path in stage.paths().into_iter().filter(|path| path.starts_with(&from)) {
-                disk.put(
-                    Path::new(&to).join(path.file_name().expect("a file")),
-                    &stage.read(&path).expect("it exists"),
-                );
-            }
-        }
-        cluster.start(1);
-        cluster.run_until_ready();
+    let mut dirs = Vec::from_iter(["/data", "/more", "/third"].into_iter().filter(|dir| !from.starts_with(dir)));
+    if has_moved {
+        assert_eq!(cluster.alter_dir(1, "t", 0, dirs[0]), ErrorCode::None);
         cluster.run(2_000);
-        assert_eq!(cluster.values(1, topic), ["a", "b", "c"], "the longer copy is in {longer}");
     }
+    cluster.kill(1);
+    let disk = &cluster.members[&1].disk;
+    let logs = disk.paths().into_iter().filter(|path| path.to_string_lossy().contains("/t-0"));
+    logs.for_each(|file| _ = disk.remove_dir_all(file.parent().expect("a directory")));
+    dirs.rotate_left(usize::from(!is_second_longer));
+    let future = |dir: &str| format!("{dir}/{}", storage::future_dir("t", 0, Uuid::ONE));
+    for (stage, to) in stages.iter().zip([from.clone(), future(dirs[0]), future(dirs[1])]) {
+        for path in stage.paths().into_iter().filter(|path| path.starts_with(&from)) {
+            disk.put(Path::new(&to).join(path.file_name().expect("a file")), &stage.read(&path).expect("it exists"));
+        }
+    }
+    cluster.start(1);
+    cluster.run_until_ready();
+    cluster.run(2_000);
+    cluster.values(1, topic)
+}
+
+/// A crash has come before the renames of one move, and a second move had begun.
+#[test]
+fn a_start_keeps_the_records_that_a_copy_has_taken_before_its_rename() {
+    assert_eq!([true, false].map(|order| start_with_longer_copies(true, order)), [["a", "b", "c"]; 2]);
+}
+
+#[test]
+fn a_copy_that_has_missed_a_truncation_is_not_promoted() {
+    assert_eq!(start_with_longer_copies(false, true), ["a"]);
 }
 
 #[test]
@@ -193,7 +202,8 @@ fn the_original_stays_if_the_last_sync_of_its_copy_fails() {
     let copy = disk.paths().into_iter().find(|path| path.to_string_lossy().contains("-future/")).expect("a copy");
     disk.plant(copy.parent().expect("its directory"), Op::Sync, std::io::ErrorKind::Other);
     cluster.run(2_000);
-    assert!(cluster.members[&1].disk.exists(Path::new(&format!("{from}/t-0/00000000000000000000.log"))));
+    let names = format!("{:?}", cluster.members[&1].disk.read_dir(Path::new(&from)));
+    assert!(names.contains("-stray"), "{names}");
 }
 
 #[test]

@@ -50,8 +50,8 @@ pub(super) enum Change {
         dir: PathBuf,
         lane: Arc<Lane>,
         mark: Arc<PathBuf>,
-        /// If a sync within the mark's path has failed, this change fails too and `dir` keeps its name.
-        needs_syncs: bool,
+        /// The next rename of `dir` leads here if a sync within the mark's path has failed.
+        fallback: Option<PathBuf>,
     },
 }
 
@@ -94,9 +94,9 @@ impl Change {
             | Change::SyncFile(path)
             | Change::SyncDir(path)
             | Change::SetModified(path, _)
-            | Change::AwaitWrites { dir: path, .. } => path,
-            // A failure is the other disk's.
-            Change::Mark(path) | Change::AwaitMark { mark: path, .. } => path,
+            | Change::AwaitWrites { dir: path, .. }
+            | Change::AwaitMark { dir: path, .. } => path,
+            Change::Mark(path) => path,
         }
     }
 
@@ -126,29 +126,26 @@ impl Change {
                 Ok(())
             }
             Change::Mark(_) => Ok(()),
-            Change::AwaitMark { dir, lane, mark, needs_syncs } => {
-                lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))?;
-                let state = lane.state();
-                match state.failed_syncs.iter().find(|(path, _)| *needs_syncs && is_within(path, mark)) {
-                    Some((_, kind)) => {
-                        Err(io::Error::new(*kind, format!("its sync failed, so {} is kept", dir.display())))
-                    }
-                    None => Ok(()),
-                }
+            Change::AwaitMark { lane, mark, .. } => {
+                lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))
             }
         }
+    }
+
+    /// After this change has run, returns a directory and the name that its next rename has to give it instead.
+    fn redirect(&self) -> Option<(PathBuf, PathBuf)> {
+        let Change::AwaitMark { dir, lane, mark, fallback: Some(fallback) } = self else { return None };
+        lane.state().failed_syncs.iter().find(|path| is_within(path, mark))?;
+        tracing::warn!(copy = %mark.display(), kept = %fallback.display(), "the copy's last sync has failed, so its original is kept");
+        Some((dir.clone(), fallback.clone()))
     }
 
     /// Whether this change must be dropped after `failed`. The original segments of a compaction
     /// must stay if their replacement could not be renamed.
     fn depends_on(&self, failed: &Change) -> bool {
-        match (failed, self) {
-            (Change::Rename { .. }, Change::Rename { .. } | Change::RemoveFile(..)) => {
-                self.path().parent() == failed.path().parent()
-            }
-            (Change::AwaitMark { dir, .. }, Change::Rename { from, .. }) => from == dir,
-            _ => false,
-        }
+        matches!(failed, Change::Rename { .. })
+            && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
+            && self.path().parent() == failed.path().parent()
     }
 }
 
@@ -160,7 +157,9 @@ struct State {
     /// The number of changes that have begun.
     started: u64,
     /// The last syncs that have failed.
-    failed_syncs: VecDeque<(PathBuf, io::ErrorKind)>,
+    failed_syncs: VecDeque<PathBuf>,
+    /// The result of [`Change::redirect`], until that rename begins.
+    redirect: Option<(PathBuf, PathBuf)>,
     /// The first unreported failure. It happened in a caller that was running the queue for an
     /// unrelated path.
     failure: Option<io::Error>,
@@ -266,16 +265,24 @@ impl Lane {
             drop(self.done.wait(state).expect("not poisoned"));
             return Some((running, Ok(())));
         }
-        let change = Arc::new(next_change(&mut state.waiting)?);
+        let mut change = next_change(&mut state.waiting)?;
+        if let Change::Rename { from, to, .. } = &mut change
+            && let Some((_, fallback)) = state.redirect.take_if(|(dir, _)| dir == from)
+        {
+            *to = fallback;
+        }
+        let change = Arc::new(change);
         state.running = Some(change.clone());
         state.started += 1;
         drop(state);
         let result = change.execute(&*self.disk);
+        let redirect = change.redirect();
         let mut state = self.state();
+        state.redirect = redirect.or(state.redirect.take());
         state.running = None;
-        if let Err(error) = &result {
+        if result.is_err() {
             if let Change::SyncFile(path) | Change::SyncDir(path) = &*change {
-                state.failed_syncs.push_front((path.clone(), error.kind()));
+                state.failed_syncs.push_front(path.clone());
                 state.failed_syncs.truncate(FAILED_SYNCS_MAX);
             }
             state.waiting.retain(|later| !later.depends_on(&change));

@@ -66,19 +66,19 @@ impl Backlog {
 
     /// Later changes on the disk of `then` wait for the changes so far on the disk of `first`.
     pub fn order(&self, first: &Path, then: &Path) {
-        self.await_lane(first, then, false);
+        self.await_lane(first, then, None);
     }
 
-    /// Like [`Backlog::order`], but `then` is not renamed if a sync within `first` has failed.
-    pub fn order_if_synced(&self, first: &Path, then: &Path) {
-        self.await_lane(first, then, true);
+    /// Like [`Backlog::order`], but the next rename of `then` leads to `fallback` if a sync within `first` has failed.
+    pub fn order_if_synced(&self, first: &Path, then: &Path, fallback: PathBuf) {
+        self.await_lane(first, then, Some(fallback));
     }
 
-    fn await_lane(&self, first: &Path, then: &Path, needs_syncs: bool) {
+    fn await_lane(&self, first: &Path, then: &Path, fallback: Option<PathBuf>) {
         let (lane, mark) = (self.lane(first).clone(), Arc::new(first.to_owned()));
         if !Arc::ptr_eq(&lane, self.lane(then)) {
             lane.put(Change::Mark(mark.clone()));
-            self.lane(then).put(Change::AwaitMark { dir: then.to_owned(), lane, mark, needs_syncs });
+            self.put(Change::AwaitMark { dir: then.to_owned(), lane, mark, fallback });
         }
     }
 }
@@ -333,10 +333,10 @@ mod tests {
             ["/d/original/a", "/e/copy/a", "/e/other/a"].into_iter().for_each(|path| file(&*backlog, path, b""));
             inner.plant(failing, Op::Sync, io::ErrorKind::Other);
             ["/e/other/a", "/e/copy/a"].into_iter().for_each(|path| backlog.sync_file_later(Path::new(path)).unwrap());
-            backlog.order_if_synced(Path::new("/e/copy"), Path::new("/d/original"));
+            backlog.order_if_synced(Path::new("/e/copy"), Path::new("/d/original"), "/d/stray".into());
             backlog.rename_later(Path::new("/d/original"), Path::new("/d/deleted"), TEST_PERMIT).unwrap();
             assert!(backlog.finish().is_err());
-            assert_eq!(inner.exists(Path::new("/d/original/a")), is_kept, "{failing}");
+            assert_eq!(inner.exists(Path::new("/d/stray/a")), is_kept, "{failing}");
         }
     }
 

@@ -178,13 +178,21 @@ pub(crate) fn restore_log(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result
     disk.sync_dir(to.parent().unwrap_or(Path::new("/")))
 }
 
+/// The path to which [`set_aside`] renames a partition's directory.
+pub fn stray_path(dir: &Path, unique: Uuid) -> PathBuf {
+    retired_path(dir, "stray", unique)
+}
+
 fn retire(disk: &dyn Disk, dir: &Path, suffix: &str, unique: Uuid) -> io::Result<PathBuf> {
+    let to = retired_path(dir, suffix, unique);
+    rename_log(disk, dir, &to).map(|()| to)
+}
+
+fn retired_path(dir: &Path, suffix: &str, unique: Uuid) -> PathBuf {
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let (topic, partition, _) = parse_partition_dir(&name).unwrap_or((name, 0, DirKind::Replica));
     let tail = format!("-{partition}.{}-{suffix}", hex(unique));
-    let to = dir.with_file_name(format!("{}{tail}", &topic[..topic.floor_char_boundary(DIR_NAME_MAX - tail.len())]));
-    rename_log(disk, dir, &to)?;
-    Ok(to)
+    dir.with_file_name(format!("{}{tail}", &topic[..topic.floor_char_boundary(DIR_NAME_MAX - tail.len())]))
 }
 
 /// Renames a partition's directory durably in the background. A rename cannot replace a directory that has files.

@@ -200,7 +200,11 @@ impl UnclaimedLogs {
                 cx,
             );
         }
-        if let Some(at) = copy_to_promote(log.as_ref(), &copies, |copy| is_abandoned(copy, state, cx.dirs, world)) {
+        // A copy replaces its original only after the controller has assigned the copy's directory. Before that, a longer copy has
+        // missed a truncation.
+        let is_current = log.as_ref().is_some_and(|log| assigned == Some(cx.dirs[log.dir].id));
+        let promoted = copy_to_promote(log.as_ref(), &copies, |copy| is_abandoned(copy, state, cx.dirs, world));
+        if let Some(at) = promoted.filter(|_| !is_current) {
             log = Some(promote(copies.remove(at), log, topic, key.partition, new_replicas, cx)?);
         }
         if let Some(found) = &mut log {

@@ -14,7 +14,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
-use storage::disposal::Deletion;
+use storage::disposal::{self, Deletion};
 use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
 use super::assignments::Assignments;
@@ -445,8 +445,8 @@ impl FutureReplicas {
         };
         let from = old.dir().to_owned();
         old.cancel_writes();
-        // The original is retired only once the copy is synced.
-        cx.dirs.backlog().order_if_synced(&copy, &from);
+        // The original is deleted only once the copy is synced.
+        cx.dirs.backlog().order_if_synced(&copy, &from, disposal::stray_path(&from, id));
         let due_ms = world.now.mono_ms.saturating_add(replica.topic_config().file_delete_delay_ms);
         if let Err(error) = cx.dirs.delete_log(&from, Deletion::Duplicate, id, due_ms) {
             // The replica is already safe in its new directory.
