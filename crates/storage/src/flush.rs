@@ -32,6 +32,8 @@ pub(crate) struct FlushProgress {
     pub upto: Offset,
     /// See [`Log::distrust_recovery_point`].
     is_recovery_point_doubtful: bool,
+    /// Until the next flush, only flushed records are acknowledged, as with `flush.messages=1`.
+    pub holds_acknowledgements: bool,
 }
 
 pub struct FlushWork {
@@ -233,7 +235,7 @@ impl Log {
     pub fn on_flushed(&mut self, upto: Offset) {
         // The flush does not cover records that were appended after a truncation during it.
         self.recovery_point = self.recovery_point.max(upto.min(self.flushing.upto));
-        self.flushing.is_recovery_point_doubtful = false;
+        (self.flushing.is_recovery_point_doubtful, self.flushing.holds_acknowledgements) = (false, false);
         let unflushed = self.recovery_point.saturating_add(1)..=self.next_offset;
         for base in self.unflushed_marks.extract_if(.., |base| !unflushed.contains(base)) {
             // A mark that stays has no effect below the recovery point.
@@ -255,7 +257,8 @@ impl Log {
 
     #[inline]
     fn exceeds_flush_messages(&self, end: Offset) -> bool {
-        self.synced_end().saturating_add(self.config.flush_messages - 1) < end
+        let unflushed_max = if self.flushing.holds_acknowledgements { 0 } else { self.config.flush_messages - 1 };
+        self.synced_end().saturating_add(unflushed_max) < end
     }
 
     /// Flushes on the calling thread.

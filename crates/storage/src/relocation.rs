@@ -36,6 +36,8 @@ impl Log {
         self.lost_end = original.lost_end.take();
         original.requested_start().into_iter().for_each(|offset| self.set_requested_start(offset));
         original.pending_replay.take().into_iter().for_each(|pending| self.note_stale_producers(pending.repaired));
+        // A start prefers the original until both directories are renamed, and the next flush waits for that.
+        self.flushing.holds_acknowledgements = true;
         self.sync_in_background().map_err(|e| self.failed(e))
     }
 

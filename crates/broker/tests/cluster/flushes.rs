@@ -15,7 +15,7 @@ impl Cluster {
     }
 
     /// Sends a batch of this many records with `acks=all` on a connection of its own.
-    fn send_batch(&mut self, id: i32, topic_id: Uuid, records: usize) -> ConnId {
+    pub(super) fn send_batch(&mut self, id: i32, topic_id: Uuid, records: usize) -> ConnId {
         let mut batch = BatchBuilder::new(BatchSpec::default());
         (0..records).for_each(|_| batch.append(self.now.wall_ms, None, Some(b"waiting"), &[]));
         let data = PartitionProduceData { records: Some(Records::Inline(batch.build().into())), ..Default::default() };

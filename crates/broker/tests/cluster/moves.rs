@@ -141,47 +141,26 @@ fn the_flush_of_a_cancelled_copy_does_not_count_for_the_next_one() {
     assert_eq!(cluster.values(1, topic), ["a"]);
 }
 
-/// Starts a broker on a log with one record, and on two copies with two and three. Returns the records that it then serves.
-fn start_with_longer_copies(has_moved: bool, is_second_longer: bool) -> Vec<String> {
-    let mut cluster = Cluster::with_dirs(1, &["/data", "/more", "/third"]);
+/// A crash before the renames would bring back the original, without that record.
+#[test]
+fn a_copy_acknowledges_no_record_before_its_directory_is_renamed() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 1);
-    let from = format!("{}/t-0", cluster.place(1, "t", 0).expect("it rests"));
-    let stages = ["a", "b", "c"].map(|value| {
-        assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None);
-        cluster.members[&1].disk.fork()
-    });
-    let mut dirs = Vec::from_iter(["/data", "/more", "/third"].into_iter().filter(|dir| !from.starts_with(dir)));
-    if has_moved {
-        assert_eq!(cluster.alter_dir(1, "t", 0, dirs[0]), ErrorCode::None);
-        cluster.run(2_000);
-    }
-    cluster.kill(1);
-    let disk = &cluster.members[&1].disk;
-    let logs = disk.paths().into_iter().filter(|path| path.to_string_lossy().contains("/t-0"));
-    logs.for_each(|file| _ = disk.remove_dir_all(file.parent().expect("a directory")));
-    dirs.rotate_left(usize::from(!is_second_longer));
-    let future = |dir: &str| format!("{dir}/{}", storage::future_dir("t", 0, Uuid::ONE));
-    for (stage, to) in stages.iter().zip([from.clone(), future(dirs[0]), future(dirs[1])]) {
-        for path in stage.paths().into_iter().filter(|path| path.starts_with(&from)) {
-            disk.put(Path::new(&to).join(path.file_name().expect("a file")), &stage.read(&path).expect("it exists"));
-        }
-    }
-    cluster.start(1);
-    cluster.run_until_ready();
-    cluster.run(2_000);
-    cluster.values(1, topic)
-}
-
-/// A crash has come before the renames of one move, and a second move had begun.
-#[test]
-fn a_start_keeps_the_records_that_a_copy_has_taken_before_its_rename() {
-    assert_eq!([true, false].map(|order| start_with_longer_copies(true, order)), [["a", "b", "c"]; 2]);
-}
-
-#[test]
-fn a_copy_that_has_missed_a_truncation_is_not_promoted() {
-    assert_eq!(start_with_longer_copies(false, true), ["a"]);
+    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
+    let to = other(&cluster.place(1, "t", 0).expect("it rests"));
+    cluster.hang_disk(1, &format!("{to}/t-0"));
+    assert_eq!(cluster.alter_dir(1, "t", 0, to), ErrorCode::None);
+    cluster.run(500);
+    // The copy's first flush ends. The one after the swap, which waits for the renames, hangs.
+    cluster.release_first_job();
+    cluster.run_until("the replica has moved", |c| c.place(1, "t", 0).as_deref() == Some(to));
+    let producer = cluster.send_batch(1, topic, 1);
+    cluster.run(500);
+    assert!(cluster.answers[&producer].is_empty());
+    cluster.release_disks();
+    cluster.run(100);
+    assert_eq!((cluster.answers[&producer].len(), cluster.values(1, topic).len()), (1, 2));
 }
 
 #[test]

@@ -200,12 +200,14 @@ impl UnclaimedLogs {
                 cx,
             );
         }
-        // A copy replaces its original only after the controller has assigned the copy's directory. Before that, a longer copy has
-        // missed a truncation.
-        let is_current = log.as_ref().is_some_and(|log| assigned == Some(cx.dirs[log.dir].id));
-        let promoted = copy_to_promote(log.as_ref(), &copies, |copy| is_abandoned(copy, state, cx.dirs, world));
-        if let Some(at) = promoted.filter(|_| !is_current) {
-            log = Some(promote(copies.remove(at), log, topic, key.partition, new_replicas, cx)?);
+        if log.is_none() {
+            let abandoned = copies.iter().position(|found| is_abandoned(found, state, cx.dirs, world));
+            if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
+                tracing::info!(topic, partition = key.partition, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
+                let to = cx.dirs[found.dir].path.join(storage::partition_dir(topic, key.partition));
+                found.log.rename_to(&to)?;
+                log = Some(found);
+            }
         }
         if let Some(found) = &mut log {
             // An operator can rename such a copy too.
@@ -315,50 +317,6 @@ fn sort_by_completeness(logs: &mut [UnclaimedLog], assigned: Option<Uuid>, dirs:
     logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
         (log.end_offset() > Offset::ZERO, log.latest_epoch(), log.end_offset(), assigned == Some(dirs[*dir].id))
     });
-}
-
-/// Returns the longest copy that continues the original or, if that is gone, an abandoned copy. A second move can begin before
-/// the first one's directories are renamed, so there may be several.
-fn copy_to_promote(
-    original: Option<&UnclaimedLog>,
-    copies: &[UnclaimedLog],
-    is_abandoned: impl Fn(&UnclaimedLog) -> bool,
-) -> Option<usize> {
-    let abandoned = copies.iter().position(is_abandoned).filter(|_| original.is_none());
-    let base = original.or(abandoned.map(|at| &copies[at]))?;
-    let longer = copies.iter().enumerate().filter(|(_, copy)| copy.dir != base.dir && continues(&copy.log, &base.log));
-    longer.max_by_key(|(_, copy)| copy.log.end_offset()).map(|(at, _)| at).or(abandoned)
-}
-
-/// Makes a future log the replica's log, and keeps the original as a stray.
-fn promote(
-    mut copy: UnclaimedLog,
-    original: Option<UnclaimedLog>,
-    topic: &str,
-    partition: i32,
-    new_replicas: &mut NewReplicas,
-    cx: &mut LifecycleContext<'_>,
-) -> Result<UnclaimedLog, StorageError> {
-    tracing::info!(topic, partition, dir = %copy.log.dir().display(), "the future replica of an interrupted move is promoted");
-    let to = cx.dirs[copy.dir].path.join(storage::partition_dir(topic, partition));
-    if let Some(UnclaimedLog { log, .. }) = original {
-        let (from, why) = (log.dir().to_owned(), "its copy in another log directory has later records");
-        removal::set_log_aside(log, StrayKind::Other, why, new_replicas, cx);
-        // Kafka refuses to start if it finds both names.
-        cx.dirs.backlog().order(&from, &to);
-    }
-    copy.log.rename_to(&to)?;
-    Ok(copy)
-}
-
-/// Whether a future log agrees with its original and has later records. A move's copy takes appends as soon as it has replaced
-/// the original, and a crash can come before their directories are renamed.
-fn continues(copy: &Log, original: &Log) -> bool {
-    let last = original.end_offset() - 1;
-    copy.end_offset() > original.end_offset()
-        && copy.damage().is_none()
-        && copy.epochs().epoch_at(last) == original.epochs().epoch_at(last)
-        && copy.latest_epoch() >= original.latest_epoch()
 }
 
 /// Has a worker describe the stray logs. [`Outcome::Strays`] follows. A list without an offline directory would mislead.
