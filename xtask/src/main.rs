@@ -69,9 +69,13 @@ usage: cargo xtask <command>
   record-release NAME     stores directories that the binary has written, on which the story releases starts later binaries
   takeover [--versions X,…] [--minutes M] [--seed N] [--only ROUND] [--control]
                           migrates a live Apache Kafka cluster to Zwirn and back, node by node, under load
-  bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
+  bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N]
                           runs the same workloads against Apache Kafka, Zwirn and a minimal baseline program;
-                          --write updates docs/benchmarks.md; --quick takes more than seven minutes
+                          --quick takes more than seven minutes
+  bench all [--from SUBJECT]
+                          measures every table of docs/benchmarks.md, in about four hours; needs root
+  bench … --write         puts the results into docs/benchmarks.md instead of target/bench
+  bench page              fills the tables of docs/benchmarks.md from docs/benchmarks.json
   bench produce [--seconds N] [--pairs N] [--only kafka|zwirn]
                           compares Apache Kafka and Zwirn on produce requests with RF=3 and acks=all
   bench groups|transactions [--seconds N] [--pairs N] [--groups N] [--only kafka|zwirn]
@@ -84,17 +88,21 @@ usage: cargo xtask <command>
                           measures how long real clients wait for a frozen or vanished leader; needs root
   bench secured [--seconds N] [--pairs N] [--only kafka|zwirn]
                           measures the cost of TLS, and how a thousand simultaneous connects affect other clients
-  bench tls [--seconds N] [--rounds N] [--write]
+  bench acls [--pairs N] [--only kafka|zwirn]
+                          measures Metadata and Produce requests with 100,000 ACLs and 5,000 topics
+  bench neighbours [--elements N] [--rounds N] [--only kafka|zwirn]
+                          measures a producer's wait while another client sends each API's most expensive requests
+  bench tls [--seconds N] [--rounds N]
                           compares Zwirn's CPU over TLS with that of plain text plus AES
-  bench cores [--seconds N] [--rounds N] [--only kafka|zwirn] [--write]
+  bench cores [--seconds N] [--rounds N] [--only kafka|zwirn]
                           measures one node's throughput with one CPU, with two, and so on
-  bench threads [--seconds N] [--rounds N] [--write]
+  bench threads [--seconds N] [--rounds N]
                           compares nodes whose threads use all CPUs with independent nodes on one CPU each
   bench queues [--seconds N] [--backlog MB] [--warm-up SECONDS] [--only kafka|zwirn]
                           share consumers: throughput, CPU, and redelivery after a consumer dies
-  bench streams [--session SECONDS] [--only kafka|zwirn]
+  bench streams [--session SECONDS] [--warm-up SECONDS] [--only kafka|zwirn]
                           the time until a Kafka Streams application works again after a member or a broker dies
-  bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn] [--write]
+  bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn]
                           measures idle cost, starts, a killed node and a rolling restart at that scale
   bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]
                           measures a producer's latency while ten people search 10 GB on the web page
@@ -102,7 +110,7 @@ usage: cargo xtask <command>
                           measures a mirror beside MirrorMaker 2, and the pause of a switchover
   bench tiered [--megabytes N] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]
                           measures copying to a file store, reading from it, and a producer's latency meanwhile
-  bench sustained [--minutes N] [--flush] [--only kafka|zwirn] [--write]
+  bench sustained [--minutes N] [--flush] [--only kafka|zwirn]
                           runs a constant load for 15 minutes, with retention, compaction and a reader of old records";
 
 fn main() -> ExitCode {

@@ -37,21 +37,34 @@ const PREFIXED: i8 = 4;
 const WRITE: i8 = 4;
 const ALLOW: i8 = 3;
 
-/// `configs` are the properties of a super user, and of `alice`.
-pub fn run(nodes: &Nodes, configs: &[String]) -> Result<(), Failure> {
+/// `configs` are the properties of a super user, and of `alice`. Both repeat their requests for `warm_up` first.
+pub fn run(nodes: &Nodes, configs: &[String], warm_up: Duration) -> Result<(), Failure> {
     let [admin, alice] = configs else { return Err("--config is wanted twice".to_owned()) };
     let (mut admin, mut alice) = (client(nodes, admin)?, client(nodes, alice)?);
     create_topics(&mut admin)?;
     let start = Instant::now();
     create_acls(&mut admin)?;
-    less("100,000 ACLs created", "s", start.elapsed().as_secs_f64());
+    less("creating 100,000 ACLs", "s", start.elapsed().as_secs_f64());
     let hers: Vec<AclCreation<'_>> = (0..ACLS).step_by(USERS).map(acl).collect();
     let may_see = |topic: &String| hers.iter().any(|acl| is_of(acl, topic));
     let seen_by_her = (0..TOPICS).map(topic).filter(may_see).count();
-    for (who, client, seen) in [("a super user", &mut admin, TOPICS), ("a user with 100 ACLs", &mut alice, seen_by_her)]
-    {
-        look(nodes, client, (who, seen))?;
-        write(client, who)?;
+    let mut users = [("super user", &mut admin, TOPICS), ("user with 100 ACLs", &mut alice, seen_by_her)];
+    users.iter_mut().try_for_each(|(who, client, seen)| wait_for_topics(client, who, *seen))?;
+    let start = Instant::now();
+    while start.elapsed() < warm_up {
+        users
+            .iter_mut()
+            .try_for_each(|(_, client, _)| look(client).and_then(|_| write(client, WRITES / LOOKS)).map(drop))?;
+    }
+    for (who, client, seen) in users {
+        let (mut latencies, before) = (Latencies::default(), nodes.cpu()?);
+        for _ in 0..LOOKS {
+            latencies.add(look(client)?.0);
+        }
+        let (cpu, name) = (nodes.cpu()? - before, format!("{who}, metadata of {seen} topics:"));
+        latencies.print(&name);
+        less(&format!("{name} broker CPU"), "ms", ms(cpu) / LOOKS as f64);
+        write(client, WRITES)?.print(&format!("{who}, producing a record:"));
     }
     Ok(())
 }
@@ -134,35 +147,26 @@ fn all_well(codes: impl Iterator<Item = i16>) -> Result<(), Failure> {
     }
 }
 
-/// Times Metadata requests for all topics. The first half warms up the JVM, and new topics may appear late.
-fn look(nodes: &Nodes, client: &mut Client, (who, seen): (&str, usize)) -> Result<(), Failure> {
-    let begun = Instant::now();
-    let mut look = || {
-        let start = Instant::now();
-        let answer = call(client, "metadata", |_| MetadataRequest { topics: None, ..Default::default() })?;
-        let took = start.elapsed();
-        Ok::<_, Failure>((took, answer.get().map_err(|e| e.to_string())?.topics.len()))
-    };
-    let mut looks = 0;
-    while looks < LOOKS {
-        match look()?.1 {
-            count if count == seen => looks += 1,
-            count if begun.elapsed() > SEEN_MAX => return Err(format!("{who} sees {count} topics of {seen}")),
+/// Times a Metadata request for all topics, and counts the topics of its response.
+fn look(client: &mut Client) -> Result<(Duration, usize), Failure> {
+    let start = Instant::now();
+    let answer = call(client, "metadata", |_| MetadataRequest { topics: None, ..Default::default() })?;
+    Ok((start.elapsed(), answer.get().map_err(|e| e.to_string())?.topics.len()))
+}
+
+fn wait_for_topics(client: &mut Client, who: &str, wanted: usize) -> Result<(), Failure> {
+    let start = Instant::now();
+    loop {
+        match look(client)?.1 {
+            count if count == wanted => return Ok(()),
+            count if start.elapsed() > SEEN_MAX => return Err(format!("the {who} sees {count} topics of {wanted}")),
             _ => std::thread::sleep(Duration::from_millis(100)),
         }
     }
-    let (mut latencies, before) = (Latencies::default(), nodes.cpu()?);
-    for _ in 0..LOOKS {
-        latencies.add(look()?.0);
-    }
-    let cpu = nodes.cpu()? - before;
-    latencies.print(&format!("{seen} of {TOPICS} topics, asked for by {who}:"));
-    less(&format!("the same by {who}, CPU"), "ms", ms(cpu) / LOOKS as f64);
-    Ok(())
 }
 
 /// Times sequential single-record writes to a topic that both users may write to.
-fn write(client: &mut Client, who: &str) -> Result<(), Failure> {
+fn write(client: &mut Client, count: usize) -> Result<Latencies, Failure> {
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(0, None, Some(b"one"), &[]);
     let batch = batch.build();
@@ -172,16 +176,12 @@ fn write(client: &mut Client, who: &str) -> Result<(), Failure> {
     let request = ProduceRequest { acks: 1, timeout_ms: 30_000, topic_data: vec![topic], ..Default::default() };
     let connection = client.connection(BOOTSTRAP).map_err(|e| e.to_string())?;
     let mut latencies = Latencies::default();
-    for i in 0..2 * WRITES {
-        if i == WRITES {
-            latencies = Latencies::default();
-        }
+    for _ in 0..count {
         let start = Instant::now();
         let answer = ask(connection, &request, PRODUCE)?;
         latencies.add(start.elapsed());
         let response = answer.get().map_err(|e| e.to_string())?;
         all_well(response.responses.iter().flat_map(|topic| &topic.partition_responses).map(|p| p.error_code))?;
     }
-    latencies.print(&format!("a record, written by {who}:"));
-    Ok(())
+    Ok(latencies)
 }

@@ -71,7 +71,7 @@ fn run(args: &[String]) -> Result<(), Failure> {
         options.nodes.wait_ready()?;
     }
     match what.as_str() {
-        "acls" => acls::run(&options.nodes, &options.configs),
+        "acls" => acls::run(&options.nodes, &options.configs, options.load.warm_up),
         "neighbours" => neighbours::run(&options.nodes, options.elements, &options.requests),
         "drain" => queues::drain(&options.nodes, &options.load.topic, options.load.readers, options.time),
         "redelivery" => queues::redelivery(&options.nodes, &options.load.topic),

@@ -100,7 +100,7 @@ pub fn run(nodes: &Nodes, elements: usize, only: &str) -> Result<(), Failure> {
     std::thread::scope(|scope| {
         let producer = scope.spawn(move || produce(address, longest, is_over).map_err(|error| error.to_string()));
         let timer = scope.spawn(|| longest_timer_delay(is_over));
-        let (mut worst, mut memory) = (0.0_f64, 0.0_f64);
+        let mut memory = 0.0_f64;
         for of_api in all.chunk_by(|a, b| a.key == b.key && only.is_empty()) {
             longest.store(0, Relaxed);
             for (extreme, quarters) in of_api.iter().flat_map(|extreme| QUARTERS.map(|quarters| (extreme, quarters))) {
@@ -109,11 +109,8 @@ pub fn run(nodes: &Nodes, elements: usize, only: &str) -> Result<(), Failure> {
                 std::thread::sleep(Duration::from_millis(5));
             }
             let name = if only.is_empty() { of_api[0].key.name().to_owned() } else { of_api[0].to_string() };
-            let ms = longest.load(Relaxed) as f64 / 1e3;
-            less(&format!("a producer's longest wait during {name}"), "ms", ms);
-            worst = worst.max(ms);
+            less(&format!("a producer's longest wait during {name}"), "ms", longest.load(Relaxed) as f64 / 1e3);
         }
-        less("a producer's longest wait during any request", "ms", worst);
         is_over.store(true, Relaxed);
         let delay = timer.join().expect("the timer does not panic");
         less("a bare timer's longest delay", "ms", delay.as_secs_f64() * 1e3);

@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use acceptance::clients::{self, install::Installed};
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::testbed::admin::Admin;
-use acceptance::testbed::isolation::{check_prerequisites, is_isolated, run_isolated};
+use acceptance::testbed::isolation::check_prerequisites;
 use acceptance::testbed::workload::Workload;
 use acceptance::testbed::{self, PATIENCE, Testbed};
 
 use super::failover::{Worker, unix_ms};
+use super::report::Table;
 
 const USAGE: &str = "usage: cargo xtask bench client-timeouts [--rounds N] [--only kafka|zwirn]";
 /// This broker is not a controller.
@@ -37,7 +38,7 @@ const CLIENTS: [(&str, &str, &str); 8] = [
     ("librdkafka", "consume", LIBRDKAFKA),
 ];
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let mut rounds = 1;
     let sides = super::parse_numbers(args, USAGE, &mut [("--rounds", &mut rounds)])?;
     check_prerequisites().map_err(|missing| format!("the benchmark cannot run: {}", String::from(missing)))?;
@@ -48,26 +49,21 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         Err(clients::Failure::Failed(error)) => Err(error),
     };
     let programs = [install("java")?, install("librdkafka")?];
-    if !is_isolated() {
-        return run_isolated(&env, &[&["bench", "client-timeouts"], args].concat());
-    }
-    let (admin, mut header) = (Admin::new(root)?, "| Client | Settings |".to_owned());
-    let mut lines = vec!["| The cluster has a new leader | |".to_owned()];
-    for (client, operation, settings) in CLIENTS {
-        lines.push(format!("| {client}, {operation} | {} |", if settings.is_empty() { "default" } else { "short" }));
-    }
-    for side in &sides {
-        for (fault, vanishes) in [("frozen", false), ("vanished", true)] {
-            header += &format!(" {}, {fault} |", side.name());
-            let results = (0..rounds).map(|_| measure(&env, &admin, *side, &programs, vanishes));
-            let results = results.collect::<Result<Vec<_>, String>>()?;
-            for (index, line) in lines.iter_mut().enumerate() {
-                *line += &format!(" {} |", results.iter().map(|cells| &*cells[index]).collect::<Vec<_>>().join(", "));
+    let clients = CLIENTS.map(|(client, operation, settings)| {
+        format!("{client}, {operation}, {}", if settings.is_empty() { "default settings" } else { "short timeouts" })
+    });
+    let labels = [&["the cluster has a new leader".to_owned()][..], &clients].concat();
+    super::measure_isolated(&env, "client-timeouts", args, |table| {
+        let admin = Admin::new(root)?;
+        for side in (0..rounds).flat_map(|_| &sides) {
+            for (fault, vanishes) in [("frozen", false), ("vanished", true)] {
+                for (label, cell) in labels.iter().zip(measure(&env, &admin, *side, &programs, vanishes)?) {
+                    table.add_text(&format!("{}, {fault}", side.name()), label, &cell);
+                }
             }
         }
-    }
-    println!("\n{header}\n|---|---|{}\n{}", "--:|".repeat(2 * sides.len()), lines.join("\n"));
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Returns the time until the cluster has a new leader, followed by the longest operation of each client.

@@ -7,7 +7,8 @@ use acceptance::env::{Env, Side};
 use acceptance::process;
 
 use super::Options;
-use super::figures::{Figure, load, load_program, print_table};
+use super::figures::{Figure, load, load_program};
+use super::report::Table;
 
 /// Sessions may be as short as the classic default minimum. The initial rebalance delay and the assignment interval are
 /// off because they would dominate the measurement.
@@ -18,18 +19,17 @@ pub const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\
                         group.consumer.min.session.timeout.ms=6000\ngroup.consumer.session.timeout.ms=300000\n\
                         group.consumer.max.session.timeout.ms=300000\n";
 
-pub fn run(root: &Path, what: &str, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, what: &str, args: &[&str]) -> Result<Vec<Table>, String> {
     let options = Options::parse(args, 10)?;
     let env = super::environment(root)?;
     let program = load_program(root)?;
-    let mut legs: Vec<(&'static str, Vec<Figure>)> = Vec::new();
+    let mut table = Table::new(what);
     options.each_leg(|round, side| {
         println!("round {round} {}", side.name());
-        legs.push((side.name(), measure(&env, &program, what, side, &options)?));
+        table.add(side.name(), measure(&env, &program, what, side, &options)?);
         Ok(())
     })?;
-    print_table(&legs);
-    Ok(())
+    Ok(vec![table])
 }
 
 fn measure(env: &Env, program: &Path, what: &str, side: Side, options: &Options) -> Result<Vec<Figure>, String> {
@@ -39,5 +39,5 @@ fn measure(env: &Env, program: &Path, what: &str, side: Side, options: &Options)
     command.args(["--groups", &options.groups.to_string()]);
     let text = process::output(command)?;
     super::end(cluster)?;
-    text.lines().map(Figure::parse).collect()
+    Figure::parse_all(&text)
 }

@@ -10,21 +10,14 @@ use acceptance::env::{Env, Side};
 use acceptance::process;
 
 use super::figures::{Figure, load, load_program};
+use super::report::Table;
 use super::warm_up::{Limits, WarmUp};
-use super::{JVM, median_of, parse_numbers, table};
+use super::{JVM, median_of, parse_numbers};
 
-const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--rounds N] [--only kafka|zwirn] [--write]";
+const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--rounds N] [--only kafka|zwirn]";
 const LOAD: &str =
     "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --warm-up 2";
 const COMPRESSED: &str = "--batch 16384 --codec gzip";
-
-/// One side's figures on a number of CPUs.
-pub struct CoresSample {
-    pub cores: usize,
-    pub mb_per_second: f64,
-    /// The part of these CPUs that the clients have used, in CPUs.
-    pub client_cores: f64,
-}
 
 struct Bench<'a> {
     env: &'a Env,
@@ -34,28 +27,22 @@ struct Bench<'a> {
     all_cores: usize,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut seconds, mut rounds) = (5, 5);
-    let sides = parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
+    let sides = parse_numbers(args, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
     let all_cores = available_parallelism().map_err(|e| e.to_string())?.get();
     let bench = Bench { env: &env, program: &program, seconds, rounds, all_cores };
-    let mut legs = Vec::new();
+    let mut table = Table::new("cores");
     for side in sides {
-        let samples = bench.measure(side)?;
-        for CoresSample { cores, mb_per_second, client_cores } in &samples {
-            println!("{}, {cores} cores: {mb_per_second:.0} MB/s, {client_cores:.2} cores for clients", side.name());
-        }
-        legs.push((side.name(), samples));
+        table.add(side.name(), bench.measure(side)?);
     }
-    let command = format!("cargo xtask bench cores {}", args.join(" "));
-    if args.contains(&"--write") { table::keep(root, |results| results.set_cores(&legs, &command)) } else { Ok(()) }
+    Ok(vec![table])
 }
 
 impl Bench<'_> {
     /// Starts a node for each number of CPUs. They take turns, so that a change in the machine's speed affects all of them.
-    fn measure(&self, side: Side) -> Result<Vec<CoresSample>, String> {
+    fn measure(&self, side: Side) -> Result<Vec<Figure>, String> {
         let mut nodes = Vec::new();
         for cores in (0..).map(|power| 1 << power).take_while(|cores| *cores <= self.all_cores) {
             let cluster = self.start(side, cores)?;
@@ -72,7 +59,7 @@ impl Bench<'_> {
                 windows.push(self.window(cluster)?);
             }
         }
-        let mut samples = Vec::new();
+        let (mut figures, mut speed_of_one) = (Vec::new(), None);
         for (cores, cluster, windows) in nodes {
             let median = |name: &str, unit: &str| {
                 let all = windows.iter().map(|figures| Figure::find(figures, name, unit)).collect::<Result<_, _>>()?;
@@ -82,9 +69,16 @@ impl Bench<'_> {
             let used_by_clients = median("CPU of the client", "s/GB")? * mb_per_second / 1e3;
             let client_cores = (used_by_clients - (self.all_cores - cores) as f64).max(0.0);
             super::end(cluster)?;
-            samples.push(CoresSample { cores, mb_per_second, client_cores });
+            let name = if cores == 1 { "1 processor".to_owned() } else { format!("{cores} processors") };
+            figures.push(Figure::more(&name, "MB/s", mb_per_second));
+            let speed = mb_per_second * cores as f64 / (cores as f64 - client_cores);
+            let gain = speed / *speed_of_one.get_or_insert(speed);
+            if cores > 1 {
+                figures.push(Figure::less(&format!("{name}: used by the clients"), "processors", client_cores));
+                figures.push(Figure::more(&format!("{name}: gain without the clients' share"), "times", gain));
+            }
         }
-        Ok(samples)
+        Ok(figures)
     }
 
     fn start(&self, side: Side, cores: usize) -> Result<Cluster, String> {

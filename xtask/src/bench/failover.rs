@@ -12,11 +12,12 @@ use acceptance::cluster::{Cluster, Plan};
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process::Running;
 
-use super::table::{self, Kills};
+use super::figures::Figure;
+use super::report::Table;
 
 const USAGE: &str = "\
 usage: cargo xtask bench failover [--kills N] [--kafka-kills N] [--partitions N,...] [--deeds produce,commit,transact]
-                                  [--clients NAME,...] [--only kafka|zwirn] [--write]";
+                                  [--clients NAME,...] [--only kafka|zwirn]";
 const CLIENTS: &str = "librdkafka,java,franz-go,sarama,kafkajs,aiokafka";
 /// All clients share one coordinator.
 const SETTINGS: &str = "min.insync.replicas=2\noffsets.topic.num.partitions=1\ntransaction.state.log.num.partitions=1\n\
@@ -56,19 +57,8 @@ pub struct Worker {
     beats: Arc<Mutex<Vec<TimedOperation>>>,
 }
 
-/// The cost of one leg's kills for one client, in milliseconds.
-pub struct Figure {
-    pub side: Side,
-    pub what: String,
-    pub client: String,
-    pub costs_ms: Vec<u64>,
-    lost: usize,
-}
-
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let is_written = args.contains(&"--write");
-    let args: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
-    let options = parse(&args)?;
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
+    let options = parse(args)?;
     let env = super::environment(root)?;
     let mut programs = Vec::new();
     for client in &options.clients {
@@ -78,7 +68,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             Err(clients::Failure::Failed(why)) => return Err(format!("{client}: {why}")),
         }
     }
-    let mut figures = Vec::new();
+    let mut table = Table::new("failover");
     for deed in &options.deeds {
         // The partition count of the clients' topic does not affect coordinators.
         let counts = if deed == "produce" { &options.partitions[..] } else { &[1] };
@@ -86,22 +76,18 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             for side in &options.sides {
                 let leg = Leg { env: &env, side: *side, deed, partitions: *partitions };
                 let kills = if *side == Side::Kafka { options.kafka_kills } else { options.kills };
-                figures.extend(leg.run(&programs, kills)?);
+                table.add(side.name(), leg.run(&programs, kills)?);
             }
         }
     }
-    print_table(&figures);
-    if !is_written {
-        return Ok(());
-    }
-    table::keep(root, |results| results.set_costs(&figures))
+    Ok(vec![table])
 }
 
 fn parse(args: &[&str]) -> Result<Options, String> {
     let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
     let mut options = Options {
-        kills: 20,
-        kafka_kills: 5,
+        kills: 11,
+        kafka_kills: 3,
         partitions: vec![1, 1_000],
         deeds: list("produce,commit,transact"),
         clients: list(CLIENTS),
@@ -135,7 +121,8 @@ struct Leg<'a> {
 impl Leg<'_> {
     fn run(&self, programs: &[(String, clients::install::Installed)], kills: usize) -> Result<Vec<Figure>, String> {
         let what = match self.deed {
-            "produce" => format!("produce, {} partitions", self.partitions),
+            "produce" if self.partitions == 1 => "produce to 1 partition".to_owned(),
+            "produce" => format!("produce to {} partitions", self.partitions),
             "commit" => "commit offsets".to_owned(),
             _ => "transaction".to_owned(),
         };
@@ -146,15 +133,23 @@ impl Leg<'_> {
         cluster.create_topic(self.env, TOPIC, self.partitions, &[])?;
         let workers = programs.iter().map(|(name, program)| self.start_worker(&cluster, name, program));
         let workers = workers.collect::<Result<Vec<Worker>, String>>()?;
-        wait_until(Duration::from_secs(90), "all clients at work", || {
-            let idle = workers.iter().find(|worker| worker.count() < WARM_UP);
-            expect(idle.is_none(), || idle.map_or_else(String::new, |worker| format!("{} is not", worker.name)))
-        })?;
+        wait_for_all(&workers, |worker| worker.count() >= WARM_UP)?;
         let mut spans = Vec::new();
         for _ in 0..kills {
-            spans.push(self.kill_and_restart(&mut cluster)?);
+            let (from_ms, to_ms) = self.kill_and_restart(&mut cluster)?;
+            spans.push((from_ms, to_ms));
+            // An operation counts only once it has ended, and must not last into the next kill.
+            wait_for_all(&workers, |worker| worker.has_succeeded_since(to_ms))?;
         }
-        let figures = workers.iter().map(|worker| self.figure(&what, worker, &spans)).collect();
+        let mut figures = Vec::new();
+        for worker in &workers {
+            let costs_ms = Vec::from_iter(spans.iter().map(|(from_ms, to_ms)| worker.longest_ms(*from_ms, *to_ms)));
+            println!("    {:<12} {costs_ms:?} ms, {} failed", worker.name, worker.lost());
+            let name = format!("{what}: {}", worker.name);
+            figures.extend(costs_ms.into_iter().map(|cost| Figure::less(&name, "ms", cost as f64)));
+        }
+        let failed: usize = workers.iter().map(Worker::lost).sum();
+        figures.push(Figure::less(&format!("{what}: failed operations of all clients"), "", failed as f64));
         drop(workers);
         cluster.done();
         Ok(figures)
@@ -203,12 +198,11 @@ impl Leg<'_> {
         std::thread::sleep(REST);
         Ok((from_ms, to_ms))
     }
+}
 
-    fn figure(&self, what: &str, worker: &Worker, spans: &[(u64, u64)]) -> Figure {
-        let costs_ms: Vec<u64> = spans.iter().map(|(from_ms, to_ms)| worker.longest_ms(*from_ms, *to_ms)).collect();
-        println!("    {:<12} {costs_ms:?} ms", worker.name);
-        Figure { side: self.side, what: what.to_owned(), client: worker.name.clone(), costs_ms, lost: worker.lost() }
-    }
+fn wait_for_all(workers: &[Worker], is_working: impl Fn(&Worker) -> bool) -> Result<(), String> {
+    let all_work = || workers.iter().try_for_each(|w| expect(is_working(w), || format!("{} is not", w.name)));
+    wait_until(Duration::from_secs(120), "all clients at work", all_work).map(drop)
 }
 
 impl Worker {
@@ -262,31 +256,4 @@ fn parse_beat(line: &str) -> Option<TimedOperation> {
 
 pub fn unix_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-}
-
-fn print_table(figures: &[Figure]) {
-    println!("\nlongest time that an operation took when its broker was killed, in ms: median and worst of all kills");
-    println!("{:<28} {:<12} {:>16} {:>16}", "", "", "kafka", "zwirn");
-    let mut rows: Vec<(&str, &str)> = Vec::new();
-    for figure in figures {
-        let row = (figure.what.as_str(), figure.client.as_str());
-        if !rows.contains(&row) {
-            rows.push(row);
-        }
-    }
-    for (what, client) in rows {
-        let shown = |side: Side| {
-            let found = figures.iter().find(|f| (f.side, f.what.as_str(), f.client.as_str()) == (side, what, client));
-            found.map_or_else(|| "-".to_owned(), Figure::shown)
-        };
-        println!("{what:<28} {client:<12} {:>16} {:>16}", shown(Side::Kafka), shown(Side::Zwirn));
-    }
-}
-
-impl Figure {
-    fn shown(&self) -> String {
-        let lost = if self.lost > 0 { format!(" ({} lost)", self.lost) } else { String::new() };
-        Kills::of(self.costs_ms.clone())
-            .map_or_else(String::new, |kills| format!("{} / {}{lost}", kills.median_ms, kills.worst_ms))
-    }
 }

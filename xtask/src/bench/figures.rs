@@ -1,4 +1,4 @@
-//! Parses the figures of `load` and prints both sides in one table.
+//! Runs `load` and parses its figures.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,7 +6,7 @@ use std::process::Command;
 use acceptance::cluster::Cluster;
 use acceptance::process::{cargo, target_dir};
 
-use super::{PROFILE, median_of};
+use super::PROFILE;
 
 pub struct Figure {
     pub name: String,
@@ -16,21 +16,33 @@ pub struct Figure {
 }
 
 impl Figure {
+    /// Returns a figure for which a smaller value is better.
+    pub fn less(name: &str, unit: &str, value: f64) -> Figure {
+        Figure { name: name.to_owned(), unit: unit.to_owned(), is_more_better: false, value }
+    }
+
+    /// Returns a figure for which a larger value is better.
+    pub fn more(name: &str, unit: &str, value: f64) -> Figure {
+        Figure { is_more_better: true, ..Figure::less(name, unit, value) }
+    }
+
     /// Parses a tab-separated line of `load`: name, unit, better direction and value.
     pub fn parse(line: &str) -> Result<Figure, String> {
-        let figure = |fields: &[&str]| {
-            let [name, unit, better, value] = fields else { return None };
-            let is_more_better = ["less", "more"].iter().position(|word| word == better)? == 1;
-            let (name, unit) = ((*name).to_owned(), (*unit).to_owned());
-            Some(Figure { name, unit, is_more_better, value: value.parse().ok()? })
+        let figure = match line.split('\t').collect::<Vec<_>>()[..] {
+            [name, unit, "less", value] => value.parse().ok().map(|value| Figure::less(name, unit, value)),
+            [name, unit, "more", value] => value.parse().ok().map(|value| Figure::more(name, unit, value)),
+            _ => None,
         };
-        figure(&line.split('\t').collect::<Vec<_>>()).ok_or_else(|| format!("load printed: {line}"))
+        figure.ok_or_else(|| format!("load printed: {line}"))
+    }
+
+    pub fn parse_all(output: &str) -> Result<Vec<Figure>, String> {
+        output.lines().map(Figure::parse).collect()
     }
 
     /// Returns one value from the output of `load`.
     pub fn find(output: &str, name: &str, unit: &str) -> Result<f64, String> {
-        let figures = output.lines().map(Figure::parse).collect::<Result<Vec<_>, _>>()?;
-        let found = figures.iter().find(|figure| figure.name == name && figure.unit == unit);
+        let found = Figure::parse_all(output)?.into_iter().find(|figure| figure.name == name && figure.unit == unit);
         found.map(|figure| figure.value).ok_or_else(|| format!("load did not report {name} in {unit}"))
     }
 }
@@ -57,27 +69,4 @@ pub fn load(program: &Path, what: &str, cluster: &Cluster) -> Command {
     let mut command = Command::new(program);
     command.arg(what).args(["--nodes", &nodes.join(",")]);
     command
-}
-
-/// Prints the medians over each side's legs. A leg that ended early has fewer figures.
-pub fn print_table(legs: &[(&'static str, Vec<Figure>)]) {
-    let Some((_, figures)) = legs.iter().max_by_key(|(_, figures)| figures.len()) else { return };
-    let all = |broker: &str, name: &str| {
-        let its = legs.iter().filter(|(of, _)| *of == broker).flat_map(|(_, figures)| figures);
-        median_of(its.filter(|figure| figure.name == name).map(|figure| figure.value).collect())
-    };
-    println!("\nmedians; ratios say how many times better Zwirn is");
-    println!("{:<74} {:>12} {:>12} {:>8}", "", "kafka", "zwirn", "ratio");
-    for figure in figures {
-        let (kafka, zwirn) = (all("kafka", &figure.name), all("zwirn", &figure.name));
-        let shown = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| format!("{value:.1}"));
-        let ratio = kafka.zip(zwirn).map(|(kafka, zwirn)| match figure.is_more_better {
-            true => zwirn / kafka,
-            false => kafka / zwirn,
-        });
-        // A time too short to measure has no ratio.
-        let ratio = ratio.filter(|ratio| ratio.is_finite()).map_or_else(|| "-".to_owned(), |r| format!("{r:.1}x"));
-        let name = format!("{}, {}", figure.name, figure.unit);
-        println!("{name:<74} {:>12} {:>12} {ratio:>8}", shown(kafka), shown(zwirn));
-    }
 }

@@ -9,10 +9,12 @@ use acceptance::cluster::files_under;
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::testbed::admin::Admin;
 use acceptance::testbed::disk::DiskMode;
-use acceptance::testbed::isolation::{check_prerequisites, is_isolated, run_isolated};
+use acceptance::testbed::isolation::check_prerequisites;
 use acceptance::testbed::network::both_ways;
 use acceptance::testbed::workload::Workload;
 use acceptance::testbed::{PATIENCE, Testbed, VOTERS};
+
+use super::report::Table;
 
 const USAGE: &str = "usage: cargo xtask bench gray [FAULT]... [--rounds N] [--only kafka|zwirn]";
 /// This broker is not a controller, and its disks can fail.
@@ -45,7 +47,7 @@ const ROWS: [Row; 8] = [
     Row { name: "bit-flip", fault: "A bit flips in a sealed segment of the leader", measure: bit_flip },
 ];
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (names, flags) = args.split_at(args.iter().position(|arg| arg.starts_with('-')).unwrap_or(args.len()));
     let mut rounds = 1;
     let sides = super::parse_numbers(flags, USAGE, &mut [("--rounds", &mut rounds)])?;
@@ -53,25 +55,16 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     expect(rows.len() >= names.len(), || format!("{USAGE}\nThe faults are {}.", ROWS.map(|row| row.name).join(", ")))?;
     check_prerequisites().map_err(|missing| format!("the benchmark cannot run: {}", String::from(missing)))?;
     let env = super::environment(root)?;
-    if !is_isolated() {
-        sides.iter().try_for_each(|side| env.server(*side).map(drop))?;
-        return run_isolated(&env, &[&["bench", "gray"], args].concat());
-    }
-    let admin = Admin::new(root)?;
-    let mut cells = vec![vec![Vec::new(); sides.len()]; rows.len()];
-    for _ in 0..rounds {
-        for (column, side) in sides.iter().enumerate() {
-            let results = measure(&env, &admin, *side, &rows)?;
-            cells.iter_mut().zip(results).for_each(|(row, result)| row[column].push(result));
+    sides.iter().try_for_each(|side| env.server(*side).map(drop))?;
+    super::measure_isolated(&env, "gray", args, |table| {
+        let admin = Admin::new(root)?;
+        for side in (0..rounds).flat_map(|_| &sides) {
+            for (row, result) in rows.iter().zip(measure(&env, &admin, *side, &rows)?) {
+                table.add_text(side.name(), row.fault, &result);
+            }
         }
-    }
-    let header = sides.iter().map(|side| if *side == Side::Kafka { " Apache Kafka |" } else { " Zwirn |" });
-    println!("\n| Fault |{}\n|---|{}", header.collect::<String>(), "---|".repeat(sides.len()));
-    for (row, cells) in rows.iter().zip(cells) {
-        let cells: Vec<String> = cells.iter().map(|rounds| rounds.join("<br>")).collect();
-        println!("| {} | {} |", row.fault, cells.join(" | "));
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Zwirn remembers which brokers were sick, so it gets a new cluster for each row. Apache Kafka starts slowly and keeps

@@ -1,7 +1,5 @@
-//! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
-//! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `tls`, `acls`, `neighbours`, `cores`, `threads`, `queues`, `scale`, `search`, `streams`, `sustained`, `mirror` and `tiered`
-//! each measure one subject in more detail.
+//! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, under the same load. `bench` alone measures the main
+//! workloads, each of [`SUBJECTS`] measures one subject, and `bench all` measures every table of docs/benchmarks.md.
 
 mod acls;
 mod client;
@@ -15,17 +13,18 @@ mod mirror;
 mod neighbours;
 mod produce;
 mod queues;
+mod report;
 mod scale;
 mod search;
 mod secured;
 mod streams;
 mod sustained;
-mod table;
 mod threads;
 mod tiered;
 mod tls_cost;
 mod training;
 mod warm_up;
+mod workloads;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -34,7 +33,10 @@ use std::time::Duration;
 use acceptance::cluster::{Cluster, files_under};
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process;
+use acceptance::testbed::isolation::{is_isolated, run_isolated};
+use serde_json::Value;
 
+use report::{Column, Report, Run, Table};
 pub use training::train;
 
 /// The JVM options for all measurements of Apache Kafka are those of its operations guide. The guide's 6 GiB of heap are for
@@ -72,28 +74,121 @@ fn settle(cluster: &Cluster) -> Result<(), String> {
     process::run(Command::new("sync"))
 }
 
+type Subject = fn(&Path, &[&str]) -> Result<Vec<Table>, String>;
+
+const SUBJECTS: &[(&str, Subject)] = &[
+    ("acls", acls::run),
+    ("client-timeouts", client_timeouts::run),
+    ("cores", cores::run),
+    ("failover", failover::run),
+    ("gray", gray::run),
+    ("groups", |root, args| coordinators::run(root, "groups", args)),
+    ("mirror", mirror::run),
+    ("neighbours", neighbours::run),
+    ("produce", produce::run),
+    ("queues", queues::run),
+    ("scale", scale::run),
+    ("search", search::run),
+    ("secured", secured::run),
+    ("streams", streams::run),
+    ("sustained", sustained::run),
+    ("threads", threads::run),
+    ("tiered", tiered::run),
+    ("tls", tls_cost::run),
+    ("transactions", |root, args| coordinators::run(root, "transactions", args)),
+];
+
+/// These commands fill every table of the page.
+const PAGE: &[&str] = &[
+    "--rounds 5",
+    "cores",
+    "threads",
+    "tls",
+    "sustained",
+    "sustained --flush --minutes 1",
+    "failover",
+    "gray",
+    "client-timeouts",
+    "neighbours --only zwirn",
+    "queues",
+    "streams",
+    "acls",
+    "secured",
+    "search",
+    "tiered",
+    "mirror",
+    "scale",
+];
+
+/// With `--write` the results go to `docs`, and otherwise to `target/bench`.
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    match args {
-        ["produce", rest @ ..] => produce::run(root, rest),
-        ["failover", rest @ ..] => failover::run(root, rest),
-        ["gray", rest @ ..] => gray::run(root, rest),
-        ["client-timeouts", rest @ ..] => client_timeouts::run(root, rest),
-        ["secured", rest @ ..] => secured::run(root, rest),
-        ["tls", rest @ ..] => tls_cost::run(root, rest),
-        ["acls", rest @ ..] => acls::run(root, rest),
-        ["neighbours", rest @ ..] => neighbours::run(root, rest),
-        ["cores", rest @ ..] => cores::run(root, rest),
-        ["threads", rest @ ..] => threads::run(root, rest),
-        ["search", rest @ ..] => search::run(root, rest),
-        ["queues", rest @ ..] => queues::run(root, rest),
-        ["streams", rest @ ..] => streams::run(root, rest),
-        ["scale", rest @ ..] => scale::run(root, rest),
-        ["mirror", rest @ ..] => mirror::run(root, rest),
-        ["tiered", rest @ ..] => tiered::run(root, rest),
-        ["sustained", rest @ ..] => sustained::run(root, rest),
-        [what @ ("groups" | "transactions"), rest @ ..] => coordinators::run(root, what, rest),
-        _ => table::run(root, args),
+    let is_published = args.contains(&"--write");
+    match args.iter().copied().filter(|arg| *arg != "--write").collect::<Vec<_>>()[..] {
+        ["page"] => Report::open(root, true)?.save().map(drop),
+        ["all"] => measure_all(root, PAGE, is_published),
+        ["all", "--from", subject] => {
+            let first = PAGE.iter().position(|command| command.split(' ').next() == Some(subject));
+            let first = first.ok_or_else(|| format!("--from {subject}: the page has no such subject"))?;
+            measure_all(root, &PAGE[first..], is_published)
+        }
+        ["all", ..] => Err("usage: cargo xtask bench all [--from SUBJECT] [--write]".to_owned()),
+        ref args => measure(root, args, is_published),
     }
+}
+
+/// A failure does not stop the later commands, because the whole run takes hours.
+fn measure_all(root: &Path, commands: &[&str], is_published: bool) -> Result<(), String> {
+    let mut failures = Vec::new();
+    for command in commands {
+        println!("\nbench {command}");
+        if let Err(error) = measure(root, &Vec::from_iter(command.split(' ')), is_published) {
+            println!("{error}");
+            failures.push(format!("bench {command} failed: {error}"));
+        }
+    }
+    expect(failures.is_empty(), || failures.join("\n"))
+}
+
+fn measure(root: &Path, args: &[&str], is_published: bool) -> Result<(), String> {
+    let subject = SUBJECTS.iter().find(|(name, _)| args.first() == Some(name));
+    if let Some((_, subject)) = subject.filter(|_| is_isolated()) {
+        // The process outside reports the results.
+        return subject(root, &args[1..]).map(drop);
+    }
+    let (run, mut report) = (Run::begin(args)?, Report::open(root, is_published)?);
+    match subject {
+        None => workloads::run(root, args, &run, &mut report)?,
+        Some((_, subject)) => {
+            for table in subject(root, &args[1..])? {
+                println!("\n{}", table.to_text());
+                report.results.set_table(&table, &run);
+            }
+        }
+    }
+    println!("The results are in {}.", report.save()?.display());
+    Ok(())
+}
+
+/// Runs the subject again in private namespaces, where it calls `measure`. The table comes back in a file.
+fn measure_isolated(
+    env: &Env,
+    subject: &str,
+    args: &[&str],
+    measure: impl FnOnce(&mut Table) -> Result<(), String>,
+) -> Result<Vec<Table>, String> {
+    let path = env.stories.join(format!("bench-{subject}.json"));
+    let failed = |error: std::io::Error| format!("{}: {error}", path.display());
+    if is_isolated() {
+        let mut table = Table::new(subject);
+        measure(&mut table)?;
+        let columns = Value::from_iter(table.columns().iter().map(Column::to_json));
+        return std::fs::write(&path, columns.to_string()).map_err(failed).map(|()| Vec::new());
+    }
+    run_isolated(env, &[&["bench", subject], args].concat())?;
+    let text = std::fs::read_to_string(&path).map_err(failed)?;
+    std::fs::remove_file(&path).map_err(failed)?;
+    let columns: Vec<Value> = serde_json::from_str(&text).map_err(|error| failed(error.into()))?;
+    Ok(vec![Table::of(subject, columns.iter().filter_map(Column::from_json).collect())])
 }
 
 pub struct Options {
@@ -126,7 +221,7 @@ impl Options {
         Ok(options)
     }
 
-    /// Runs every leg of every round, with the round's number.
+    /// Runs every leg of every round, with the round's number. The sides take turns to go first.
     fn each_leg(&self, mut leg: impl FnMut(usize, Side) -> Result<(), String>) -> Result<(), String> {
         let mut sides = vec![Side::Kafka, Side::Zwirn];
         sides.retain(|side| self.only.as_deref().is_none_or(|only| only == side.name()));

@@ -1,5 +1,5 @@
 //! `cargo xtask bench produce`: runs Kafka's own `kafka-producer-perf-test` against both sides, first at a rate that
-//! both sustain and then at full speed. It prints every leg's figures and then the medians.
+//! both sustain and then at full speed.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,9 @@ use acceptance::env::{Env, Side};
 use acceptance::jars::Kafka;
 use acceptance::process;
 
-use super::{Options, median_of};
+use super::Options;
+use super::figures::Figure;
+use super::report::Table;
 
 const TOPIC: &str = "bench";
 const PARTITIONS: u32 = 3;
@@ -22,35 +24,28 @@ const TOP_RATE_GUESS: u64 = 60_000;
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\n\
                         auto.create.topics.enable=false\n";
 
-/// One leg's figures.
-#[derive(Clone, Copy, Debug, Default)]
-struct Leg {
+/// What the tool reports.
+#[derive(Default)]
+struct Summary {
     mb_per_s: f64,
     p50_ms: f64,
     p99_ms: f64,
-    /// The CPU time of all three brokers per 10⁹ bytes of records.
-    cpu_s_per_gb: f64,
-    /// The resident memory of the largest broker.
-    rss_mb: f64,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let options = Options::parse(args, 20)?;
     let env = super::environment(root)?;
     let kafka = env.kafka.as_ref().map_err(|missing| format!("the load generator is Apache Kafka's: {missing}"))?;
-    let mut legs: Vec<(&str, &str, Leg)> = Vec::new();
+    let mut table = Table::new("produce");
     options.each_leg(|round, side| {
-        for (load, leg) in measure(&env, side, kafka, options.seconds)? {
-            println!("round {round} {:<6} {load:<6} {}", side.name(), shown(&leg));
-            legs.push((side.name(), load, leg));
-        }
+        println!("round {round} {}", side.name());
+        table.add(side.name(), measure(&env, side, kafka, options.seconds)?);
         Ok(())
     })?;
-    print_summary(&legs);
-    Ok(())
+    Ok(vec![table])
 }
 
-fn measure(env: &Env, side: Side, kafka: &Kafka, seconds: u64) -> Result<Vec<(&'static str, Leg)>, String> {
+fn measure(env: &Env, side: Side, kafka: &Kafka, seconds: u64) -> Result<Vec<Figure>, String> {
     let cluster = super::start(env, side, SETTINGS)?;
     create_topic(kafka, &cluster.bootstrap())?;
     // Both get the same warm-up; a JVM needs it.
@@ -60,10 +55,15 @@ fn measure(env: &Env, side: Side, kafka: &Kafka, seconds: u64) -> Result<Vec<(&'
     for (load, records, rate) in loads {
         touch_memory(3 * records * RECORD_BYTES + (1 << 30));
         let before = cpu_seconds(&cluster)?;
-        let mut leg = produce(kafka, &cluster, records, rate)?;
-        leg.cpu_s_per_gb = (cpu_seconds(&cluster)? - before) / ((records * RECORD_BYTES) as f64 / 1e9);
-        leg.rss_mb = rss_mb_max(&cluster)?;
-        out.push((load, leg));
+        let summary = produce(kafka, &cluster, records, rate)?;
+        let cpu = (cpu_seconds(&cluster)? - before) / ((records * RECORD_BYTES) as f64 / 1e9);
+        out.extend([
+            Figure::more(&format!("{load}: produced"), "MB/s", summary.mb_per_s),
+            Figure::less(&format!("{load}: CPU of all nodes"), "s/GB", cpu),
+            Figure::less(&format!("{load}: acknowledged p50"), "ms", summary.p50_ms),
+            Figure::less(&format!("{load}: acknowledged p99"), "ms", summary.p99_ms),
+            Figure::less(&format!("{load}: memory of the largest node"), "MB", rss_mb_max(&cluster)?),
+        ]);
     }
     super::end(cluster)?;
     Ok(out)
@@ -76,7 +76,7 @@ fn create_topic(kafka: &Kafka, bootstrap: &str) -> Result<(), String> {
     process::output(command).map(drop)
 }
 
-fn produce(kafka: &Kafka, cluster: &Cluster, records: u64, rate: Option<u64>) -> Result<Leg, String> {
+fn produce(kafka: &Kafka, cluster: &Cluster, records: u64, rate: Option<u64>) -> Result<Summary, String> {
     let mut command = kafka.java("org.apache.kafka.tools.ProducerPerformance", &["-Xms512m", "-Xmx512m"]);
     command.args(["--topic", TOPIC, "--num-records", &records.to_string()]);
     command.args(["--record-size", &RECORD_BYTES.to_string()]);
@@ -90,20 +90,20 @@ fn produce(kafka: &Kafka, cluster: &Cluster, records: u64, rate: Option<u64>) ->
 
 /// `400000 records sent, 19993.0 records/sec (19.07 MB/sec), 3.55 ms avg latency, 401.00 ms max latency, 2 ms 50th,
 /// 7 ms 95th, 46 ms 99th, 99 ms 99.9th.`
-fn parse_result(line: &str, records: u64) -> Option<Leg> {
-    let mut leg = Leg::default();
+fn parse_result(line: &str, records: u64) -> Option<Summary> {
+    let mut summary = Summary::default();
     let sent: u64 = line.split(' ').next()?.parse().ok()?;
     for part in line.split(", ") {
         let number = || part.split(' ').next()?.parse::<f64>().ok();
         if part.contains("records/sec") {
-            leg.mb_per_s = number()? * RECORD_BYTES as f64 / 1e6;
+            summary.mb_per_s = number()? * RECORD_BYTES as f64 / 1e6;
         } else if part.ends_with(" 50th") {
-            leg.p50_ms = number()?;
+            summary.p50_ms = number()?;
         } else if part.ends_with(" 99th") {
-            leg.p99_ms = number()?;
+            summary.p99_ms = number()?;
         }
     }
-    (sent == records).then_some(leg)
+    (sent == records).then_some(summary)
 }
 
 /// Touches and frees memory, because a virtual machine's first touch of a page would dominate the measurement.
@@ -135,47 +135,4 @@ fn rss_mb_max(cluster: &Cluster) -> Result<f64, String> {
 
 fn field_kb(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
-}
-
-fn shown(leg: &Leg) -> String {
-    format!(
-        "{:>7.1} MB/s   {:>6.2} CPU-s/GB   ack p50 {:>5.0} ms  p99 {:>5.0} ms   RSS {:>6.0} MB",
-        leg.mb_per_s, leg.cpu_s_per_gb, leg.p50_ms, leg.p99_ms, leg.rss_mb
-    )
-}
-
-fn print_summary(legs: &[(&str, &str, Leg)]) {
-    println!("\nmedians; ratios say how many times better Zwirn is");
-    for load in ["fixed", "top"] {
-        let of = |name: &str| median(legs.iter().filter(|(n, l, _)| *n == name && *l == load).map(|leg| leg.2));
-        let (kafka, zwirn) = (of("kafka"), of("zwirn"));
-        for (name, leg) in [("kafka", kafka), ("zwirn", zwirn)] {
-            if let Some(leg) = leg {
-                println!("{name:<6} {load:<6} {}", shown(&leg));
-            }
-        }
-        if let (Some(kafka), Some(zwirn)) = (kafka, zwirn) {
-            println!(
-                "ratio  {load:<6} {:>7.2}x       {:>6.2}x              {:>5.1}x       {:>5.1}x         {:>6.1}x",
-                zwirn.mb_per_s / kafka.mb_per_s,
-                kafka.cpu_s_per_gb / zwirn.cpu_s_per_gb,
-                kafka.p50_ms / zwirn.p50_ms.max(1.0),
-                kafka.p99_ms / zwirn.p99_ms.max(1.0),
-                kafka.rss_mb / zwirn.rss_mb,
-            );
-        }
-    }
-}
-
-/// Takes the median of each figure separately.
-fn median(legs: impl Iterator<Item = Leg>) -> Option<Leg> {
-    let legs: Vec<Leg> = legs.collect();
-    let of = |figure: fn(&Leg) -> f64| median_of(legs.iter().map(figure).collect());
-    Some(Leg {
-        mb_per_s: of(|leg| leg.mb_per_s)?,
-        p50_ms: of(|leg| leg.p50_ms)?,
-        p99_ms: of(|leg| leg.p99_ms)?,
-        cpu_s_per_gb: of(|leg| leg.cpu_s_per_gb)?,
-        rss_mb: of(|leg| leg.rss_mb)?,
-    })
 }

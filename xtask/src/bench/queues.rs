@@ -7,7 +7,8 @@ use acceptance::cluster::Cluster;
 use acceptance::env::{Env, Side};
 use acceptance::process;
 
-use super::figures::{Figure, load, load_program, print_table};
+use super::figures::{Figure, load, load_program};
+use super::report::Table;
 use super::warm_up::{Limits, WarmUp};
 
 const USAGE: &str =
@@ -24,18 +25,18 @@ struct Bench<'a> {
     cluster: Cluster,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut seconds, mut backlog_mb, mut warm_up) = (5, 1_000, Limits::FULL.min_seconds);
     let mut numbers = [("--seconds", &mut seconds), ("--backlog", &mut backlog_mb), ("--warm-up", &mut warm_up)];
     let sides = super::parse_numbers(args, USAGE, &mut numbers)?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
-    let mut legs = Vec::new();
+    let mut table = Table::new("queues");
     for side in sides {
         let bench = Bench { program: &program, cluster: super::start(&env, side, SETTINGS)? };
         bench.fill(&env, backlog_mb)?;
         // Zwirn needs only its internal topics, which one window creates.
         let limits = match side {
-            Side::Kafka => Limits { min_seconds: warm_up, max_seconds: warm_up * 4 / 3 },
+            Side::Kafka => Limits { min_seconds: warm_up, max_seconds: warm_up * 2 },
             Side::Zwirn => Limits { min_seconds: 1, max_seconds: 1 },
         };
         let window = WINDOW_SECONDS.min(limits.min_seconds);
@@ -48,21 +49,18 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
             figures.extend(bench.drain(partitions, consumers, seconds)?);
         }
         figures.extend(bench.load("redelivery", "--topic held")?);
-        figures
-            .iter()
-            .for_each(|figure| println!("{} {}: {:.1} {}", side.name(), figure.name, figure.value, figure.unit));
-        legs.push((side.name(), figures));
+        figures.extend((side == Side::Kafka).then(|| warmed.figure()));
+        table.add(side.name(), figures);
         super::end(bench.cluster)?;
     }
-    print_table(&legs);
-    Ok(())
+    Ok(vec![table])
 }
 
 impl Bench<'_> {
     fn load(&self, what: &str, args: &str) -> Result<Vec<Figure>, String> {
         let mut command = load(self.program, what, &self.cluster);
         command.args(args.split(' '));
-        process::output(command)?.lines().map(Figure::parse).collect()
+        Figure::parse_all(&process::output(command)?)
     }
 
     /// The backlogs have one replica, because consumers read only from leaders. The share state has three.
@@ -83,8 +81,10 @@ impl Bench<'_> {
     fn drain(&self, partitions: u32, consumers: u32, seconds: u64) -> Result<Vec<Figure>, String> {
         let mut figures =
             self.load("drain", &format!("--topic jobs-{partitions} --readers {consumers} --seconds {seconds}"))?;
+        let count = |count: u32, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
         for figure in &mut figures {
-            figure.name = format!("partitions {partitions}, consumers {consumers}: {}", figure.name);
+            figure.name =
+                format!("{}, {}: {}", count(partitions, "partition"), count(consumers, "consumer"), figure.name);
         }
         Ok(figures)
     }

@@ -9,12 +9,11 @@ use acceptance::cluster::Cluster;
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process::Running;
 
-use super::figures::{Figure, load, load_program, print_table};
-use super::table;
+use super::figures::{Figure, load, load_program};
+use super::report::Table;
 
-const USAGE: &str = "\
-usage: cargo xtask bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn]
-                               [--write]      puts the figures on the page in docs";
+const USAGE: &str =
+    "usage: cargo xtask bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn]";
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n";
 /// Apache Kafka's controller accepts at most 10,000 records at once.
 const TOPIC_PARTITIONS: u64 = 1_000;
@@ -31,15 +30,13 @@ struct Leg<'a> {
     figures: Vec<Figure>,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut partitions, mut connections, mut groups) = (10_000, 5_000, 1_000);
     let known =
         &mut [("--partitions", &mut partitions), ("--connections", &mut connections), ("--groups", &mut groups)];
-    let is_written = args.contains(&"--write");
-    let args: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
-    let sides = super::parse_numbers(&args, USAGE, known)?;
+    let sides = super::parse_numbers(args, USAGE, known)?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
-    let mut legs = Vec::new();
+    let mut table = Table::new("scale");
     for side in sides {
         println!("{}: {partitions} partitions, {connections} connections, {groups} groups", side.name());
         let topics = (0..partitions.div_ceil(TOPIC_PARTITIONS))
@@ -49,11 +46,10 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         if let Err(why) = leg.measure(&program, partitions, connections, groups) {
             println!("    {why}\n    the run ends here for {}", side.name());
         }
-        legs.push((side.name(), leg.figures));
+        table.add(&format!("{}, {partitions} partitions", side.name()), leg.figures);
         super::end(leg.cluster)?;
     }
-    print_table(&legs);
-    if is_written { table::keep(root, |results| results.set_scale(partitions, &legs)) } else { Ok(()) }
+    Ok(vec![table])
 }
 
 impl Leg<'_> {
@@ -84,7 +80,7 @@ impl Leg<'_> {
 
     fn add(&mut self, name: &str, unit: &str, value: f64) {
         println!("    {name:<70} {value:>9.2} {unit}");
-        self.figures.push(Figure { name: name.to_owned(), unit: unit.to_owned(), is_more_better: false, value });
+        self.figures.push(Figure::less(name, unit, value));
     }
 
     fn create(&self) -> Result<(), String> {

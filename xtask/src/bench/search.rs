@@ -13,13 +13,15 @@ use acceptance::process;
 use serde_json::Value;
 
 use super::client::{self, BATCH_RECORDS, RECORD_BYTES, connect, produce};
+use super::figures::Figure;
+use super::report::Table;
 
 const USAGE: &str = "usage: cargo xtask bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]";
 const SEARCHED: &str = "searched";
 const PRODUCED: &str = "produced";
 const PARTITIONS: u64 = 6;
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut megabytes, mut people, mut seconds, mut rounds) = (10_000, 10, 10, 2);
     let mut flags = [
         ("--megabytes", &mut megabytes),
@@ -59,14 +61,12 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         })?;
         search_time += began.elapsed();
     }
-    print_latencies("without searches", quiet);
-    print_latencies(&format!("while {people} people search"), busy);
-    println!(
-        "the searches read {} MB, at {:.0} MB/s",
-        bytes / 1_000_000,
-        bytes as f64 / 1e6 / search_time.as_secs_f64()
-    );
-    super::end(cluster)
+    let (mut table, searching) = (Table::new("search"), format!("while {people} people search"));
+    table.add("without searches", quantiles(quiet));
+    table.add(&searching, quantiles(busy));
+    table.add(&searching, [Figure::more("searched", "MB/s", bytes as f64 / 1e6 / search_time.as_secs_f64())]);
+    super::end(cluster)?;
+    Ok(vec![table])
 }
 
 /// Writes the searched topic with one replica, and waits until it is on the disk.
@@ -101,14 +101,9 @@ fn get(port: u16, path: &str) -> Result<Value, String> {
     serde_json::from_str(response.split_once("\r\n\r\n").unwrap_or_default().1).map_err(|error| error.to_string())
 }
 
-fn print_latencies(name: &str, mut latencies: Vec<Duration>) {
+fn quantiles(mut latencies: Vec<Duration>) -> [Figure; 3] {
     latencies.sort_unstable();
     let ms = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e3;
-    let count = latencies.len();
-    println!(
-        "{name:<26} p50 {:>6.2} ms   p99 {:>6.2} ms   max {:>7.2} ms   ({count} requests)",
-        ms(0.5),
-        ms(0.99),
-        ms(1.0)
-    );
+    [("p50", 0.5), ("p99", 0.99), ("longest wait", 1.0)]
+        .map(|(name, share)| Figure::less(&format!("a producer's {name}"), "ms", ms(share)))
 }

@@ -17,7 +17,10 @@ use acceptance::ports::free_ports;
 use acceptance::process;
 use acceptance::secured::Certificates;
 
-use super::{Options, median_of};
+use super::Options;
+use super::figures::Figure;
+use super::report::Table;
+use super::warm_up::{Limits, WarmUp};
 
 const TOPIC: &str = "bench";
 const RECORD_BYTES: u64 = 1_000;
@@ -34,8 +37,6 @@ const SILENT: usize = 200;
 /// The header of a ClientHello record: its type, version and length.
 const HELLO: [u8; 5] = [22, 3, 1, 2, 0];
 
-type Figures = Vec<(&'static str, f64)>;
-
 /// A cluster with a TLS listener in addition to the one used for setup.
 struct Bench<'a> {
     env: &'a Env,
@@ -47,28 +48,20 @@ struct Bench<'a> {
     seconds: u64,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let options = Options::parse(args, 10)?;
     let env = super::environment(root)?;
     let kafka = env.kafka.as_ref().map_err(|missing| format!("the load generator is Apache Kafka's: {missing}"))?;
-    let mut legs: Vec<(&str, Figures)> = Vec::new();
+    let mut table = Table::new("secured");
     options.each_leg(|round, side| {
+        println!("round {round} {}", side.name());
         let bench = Bench::start(&env, kafka, side, options.seconds)?;
-        let figures = bench.measure(root)?;
-        figures.iter().for_each(|(name, value)| println!("round {round} {:<6} {name:<44} {value:>9.2}", side.name()));
-        legs.push((side.name(), figures));
+        let warm_up = bench.warm_up(side)?;
+        table.add(side.name(), bench.measure(root)?);
+        table.add(side.name(), (side == Side::Kafka).then(|| warm_up.figure()));
         super::end(bench.cluster)
     })?;
-    println!("\n{:<44} {:>9} {:>9}   (medians)", "", "kafka", "zwirn");
-    for (name, _) in legs.first().map(|(_, figures)| figures.as_slice()).unwrap_or_default() {
-        let of = |side: &str| {
-            let legs = legs.iter().filter(|(s, _)| *s == side).flat_map(|(_, figures)| figures);
-            let median = median_of(legs.filter(|(n, _)| n == name).map(|(_, value)| *value).collect());
-            median.map_or("-".to_owned(), |value| format!("{value:.2}"))
-        };
-        println!("{name:<44} {:>9} {:>9}", of("kafka"), of("zwirn"));
-    }
-    Ok(())
+    Ok(vec![table])
 }
 
 /// The nodes use TLS with each other, and with clients on `ports`.
@@ -109,42 +102,53 @@ impl<'a> Bench<'a> {
         Ok(Bench { env, kafka, cluster, ports, authority, config, seconds })
     }
 
-    fn measure(&self, root: &Path) -> Result<Figures, String> {
-        let mut figures = Figures::new();
-        // This run warms up the JVM.
-        self.produce(FIXED_RATE * self.seconds, FIXED_RATE as i64)?;
-        let fixed = FIXED_RATE * self.seconds;
-        let (cpu, _) = self.cpu_of(|| self.produce(fixed, FIXED_RATE as i64))?;
-        figures.push(("produce at 5 MB/s, CPU-s per GB", cpu / gigabytes(fixed)));
-        let top = TOP_RATE_GUESS * self.seconds;
-        let (cpu, rate) = self.cpu_of(|| self.produce(top, -1))?;
-        figures.push(("produce as fast as it goes, MB/s", rate));
-        figures.push(("the same, CPU-s per GB", cpu / gigabytes(top)));
+    /// Each window has writes and handshakes at once. Zwirn gets one, which creates its connections and files.
+    fn warm_up(&self, side: Side) -> Result<WarmUp, String> {
+        let limits = if side == Side::Kafka { Limits::FULL } else { Limits { min_seconds: 1, max_seconds: 1 } };
+        let records = FIXED_RATE * self.seconds;
+        WarmUp::run(limits, self.seconds, || {
+            let (cpu, ()) = self.cpu_of(|| {
+                std::thread::scope(|scope| {
+                    let handshakes = scope.spawn(|| self.shake_hands());
+                    self.produce(records, FIXED_RATE as i64)?;
+                    handshakes.join().expect("it does not panic").map(drop)
+                })
+            })?;
+            Ok(cpu / gigabytes(records))
+        })
+    }
+
+    fn measure(&self, root: &Path) -> Result<Vec<Figure>, String> {
+        let (fixed, top) = (FIXED_RATE * self.seconds, TOP_RATE_GUESS * self.seconds);
+        let (fixed_cpu, _) = self.cpu_of(|| self.produce(fixed, FIXED_RATE as i64))?;
+        let (top_cpu, top_rate) = self.cpu_of(|| self.produce(top, -1))?;
         let all = 2 * fixed + top;
-        let (cpu, rate) = self.cpu_of(|| self.consume(all))?;
-        figures.push(("read all of it, MB/s", rate));
-        figures.push(("read all of it, CPU-s per GB", cpu / gigabytes(all)));
-        let (cpu, handshakes) = self.cpu_of(|| self.shake_hands())?;
-        figures.push(("handshakes a second with one node", handshakes / self.seconds as f64));
-        figures.push(("CPU-ms for each handshake", cpu * 1000.0 / handshakes));
-        self.latency(&mut figures, ["small writes alone, p99 ms", "small writes alone, max ms"], || Ok(()))?;
+        let (read_cpu, read_rate) = self.cpu_of(|| self.consume(all))?;
+        let (handshake_cpu, handshakes) = self.cpu_of(|| self.shake_hands())?;
+        let mut figures = vec![
+            Figure::less("writing 5 MB/s: CPU of all nodes", "s/GB", fixed_cpu / gigabytes(fixed)),
+            Figure::more("writing at full speed", "MB/s", top_rate),
+            Figure::less("writing at full speed: CPU of all nodes", "s/GB", top_cpu / gigabytes(top)),
+            Figure::more("reading", "MB/s", read_rate),
+            Figure::less("reading: CPU of all nodes", "s/GB", read_cpu / gigabytes(all)),
+            Figure::more("handshakes of two clients with one node", "1/s", handshakes / self.seconds as f64),
+            Figure::less("CPU of a handshake", "ms", handshake_cpu * 1000.0 / handshakes),
+        ];
+        figures.extend(self.latency("alone", || Ok(()))?);
         let mut took = 0.0;
-        let names = ["while 1000 clients connect at once, p99 ms", "while 1000 clients connect at once, max ms"];
-        self.latency(&mut figures, names, || {
+        figures.extend(self.latency("while 1,000 clients connect at once", || {
             std::thread::sleep(Duration::from_secs(1));
             took = self.crowd(root)?;
             Ok(())
-        })?;
-        figures.push(("time to connect all 1000, s", took));
-        let (first, is_over) = (self.ports[0], AtomicBool::new(false));
-        let silent = hold(first, 2 * SILENT)?;
-        let names = ["while 400 dial and are silent or slow, p99 ms", "while 400 dial and are silent or slow, max ms"];
-        std::thread::scope(|scope| {
+        })?);
+        figures.push(Figure::less("time until those clients have a response", "s", took));
+        let (silent, is_over) = (hold(self.ports[0], 2 * SILENT)?, AtomicBool::new(false));
+        figures.extend(std::thread::scope(|scope| {
             scope.spawn(|| drip(&silent[..SILENT], &is_over));
-            let result = self.latency(&mut figures, names, || Ok(()));
+            let result = self.latency("while 400 connections are silent or slow", || Ok(()));
             is_over.store(true, Ordering::Relaxed);
             result
-        })?;
+        })?);
         Ok(figures)
     }
 
@@ -207,12 +211,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Measures the latency of small acks=all writes while `meanwhile` runs.
-    fn latency(
-        &self,
-        figures: &mut Figures,
-        [p99, max]: [&'static str; 2],
-        meanwhile: impl FnOnce() -> Result<(), String>,
-    ) -> Result<(), String> {
+    fn latency(&self, when: &str, meanwhile: impl FnOnce() -> Result<(), String>) -> Result<[Figure; 2], String> {
         let (records, config) = ((SMALL_RATE * self.seconds).to_string(), self.config.to_string_lossy());
         let (servers, rate) = (self.servers(), SMALL_RATE.to_string());
         let writer = || {
@@ -226,10 +225,11 @@ impl<'a> Bench<'a> {
             writer.join().expect("it does not panic")
         })?;
         let last = said.stdout.lines().rfind(|line| line.contains(" 99th")).unwrap_or_default();
-        for (name, unit) in [(p99, " ms 99th"), (max, " ms max latency")] {
-            figures.push((name, number_before(last, unit).ok_or_else(|| said.complaint("it should say how long"))?));
-        }
-        Ok(())
+        let figure = |name: &str, unit: &str| {
+            let value = number_before(last, unit).ok_or_else(|| said.complaint("it should say how long"))?;
+            Ok::<_, String>(Figure::less(&format!("small writes {when}: {name}"), "ms", value))
+        };
+        Ok([figure("p99", " ms 99th")?, figure("longest wait", " ms max latency")?])
     }
 
     /// Opens `CROWD` connections at once and returns the seconds until all have a response.

@@ -8,16 +8,19 @@ use std::time::{Duration, Instant};
 use acceptance::clients::streams::{Application, Instance, TASKS, group_state};
 use acceptance::env::{Env, Side};
 
-use super::figures::{Figure, print_table};
+use super::figures::Figure;
+use super::report::Table;
+use super::warm_up::Limits;
 
-const USAGE: &str = "usage: cargo xtask bench streams [--session SECONDS] [--only kafka|zwirn]";
+const USAGE: &str = "usage: cargo xtask bench streams [--session SECONDS] [--warm-up SECONDS] [--only kafka|zwirn]";
 /// The application works this long before each kill.
 const SETTLING: Duration = Duration::from_secs(3);
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     // The default of 45 s would be most of the first figure, with either broker.
-    let mut session_seconds = 15;
-    let sides = super::parse_numbers(args, USAGE, &mut [("--session", &mut session_seconds)])?;
+    let (mut session_seconds, mut warm_up) = (15, Limits::FULL.min_seconds);
+    let sides =
+        super::parse_numbers(args, USAGE, &mut [("--session", &mut session_seconds), ("--warm-up", &mut warm_up)])?;
     let session_ms = session_seconds * 1_000;
     let settings = format!(
         "auto.create.topics.enable=false\ngroup.streams.session.timeout.ms={session_ms}\n\
@@ -25,31 +28,36 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     );
     let env = super::environment(root)?;
     let application = Application::install(root, &env)?;
-    let mut legs = Vec::new();
+    let mut table = Table::new("streams");
     for side in sides {
-        let figures = measure(&env, &application, side, &settings)?;
-        figures.iter().for_each(|figure| println!("{} {}: {:.0} ms", side.name(), figure.name, figure.value));
-        legs.push((side.name(), figures));
+        println!("{}", side.name());
+        table.add(side.name(), measure(&env, &application, side, &settings, Duration::from_secs(warm_up))?);
     }
-    println!("\nThe session timeout is {session_seconds} s, and members send a heartbeat every 5 s.");
-    print_table(&legs);
-    Ok(())
+    Ok(vec![table])
 }
 
-fn measure(env: &Env, application: &Application, side: Side, settings: &str) -> Result<Vec<Figure>, String> {
+/// Both sides warm up, because the application is a JVM too.
+fn measure(
+    env: &Env,
+    application: &Application,
+    side: Side,
+    settings: &str,
+    warm_up: Duration,
+) -> Result<Vec<Figure>, String> {
     let mut cluster = super::start(env, side, settings)?;
     application.create_topics(env, &cluster)?;
     let (mut survivor, mut victim) = (application.start(&cluster, 1)?, application.start(&cluster, 2)?);
     survivor.wait_for_tasks(TASKS / 2, 0)?;
     victim.wait_for_tasks(TASKS / 2, 0)?;
     survivor.start_load()?;
+    std::thread::sleep(warm_up);
     let undisturbed = time_recovery("without a fault", &mut survivor, || Ok(()))?;
     let member = time_recovery("after a member dies", &mut survivor, || {
         drop(victim);
         Ok(())
     })?;
     let coordinator = group_state(env, &cluster)?.coordinator;
-    let broker = time_recovery("after a broker dies", &mut survivor, || cluster.kill(coordinator))?;
+    let broker = time_recovery("after the coordinator's broker dies", &mut survivor, || cluster.kill(coordinator))?;
     drop(survivor);
     super::end(cluster)?;
     Ok(vec![undisturbed, member, broker])
@@ -65,6 +73,5 @@ fn time_recovery(
     let started = Instant::now();
     fault()?;
     instance.wait_until_all_tasks_work().map_err(|why| format!("{name}: {why}"))?;
-    let value = started.elapsed().as_secs_f64() * 1_000.0;
-    Ok(Figure { name: format!("all tasks work {name}"), unit: "ms".to_owned(), is_more_better: false, value })
+    Ok(Figure::less(name, "s", started.elapsed().as_secs_f64()))
 }

@@ -14,11 +14,12 @@ use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process::{self, Running};
 use acceptance::wire;
 
-use super::figures::{Figure, load, load_program, print_table};
+use super::figures::{Figure, load, load_program};
+use super::median_of;
+use super::report::Table;
 use super::warm_up::{Limits, WarmUp};
-use super::{median_of, table};
 
-const USAGE: &str = "usage: cargo xtask bench sustained [--minutes N] [--flush] [--only kafka|zwirn] [--write]";
+const USAGE: &str = "usage: cargo xtask bench sustained [--minutes N] [--flush] [--only kafka|zwirn]";
 /// These settings make retention, compaction and snapshots run within the first minutes.
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n\
                         log.retention.check.interval.ms=10000\nlog.segment.delete.delay.ms=1000\n\
@@ -36,31 +37,24 @@ const REPLAY_MB_PER_SECOND: &str = "60";
 /// A replay begins at most this often, because one of a short log ends at once.
 const REPLAY_INTERVAL: Duration = Duration::from_secs(15);
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut minutes, flushes) = (15, args.contains(&"--flush"));
-    let numbers: Vec<&str> = args.iter().copied().filter(|arg| !["--write", "--flush"].contains(arg)).collect();
+    let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--flush").collect();
     let sides = super::parse_numbers(&numbers, USAGE, &mut [("--minutes", &mut minutes)])?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
     let settings = format!("{SETTINGS}{}", if flushes { "log.flush.interval.messages=1\n" } else { "" });
-    let mut legs = Vec::new();
+    let mut table = Table::new("sustained");
     for side in sides {
         let mut leg = Leg { env: &env, program: &program, side, cluster: super::start(&env, side, &settings)? };
         leg.warm_up()?;
-        let mut figures = leg.measure(minutes * 60 / WINDOW_SECONDS)?;
-        figures.push(figure("from a start after kill -9 until writes succeed", "s", leg.crash()?.as_secs_f64()));
+        let head = format!("{}{}", side.name(), if flushes { " `--flush`" } else { "" });
+        table.add(&head, [Figure::more("duration", "minutes", minutes as f64)]);
+        table.add(&head, leg.measure(minutes * 60 / WINDOW_SECONDS)?);
+        let restart = leg.crash()?.as_secs_f64();
+        table.add(&head, [Figure::less("from a start after kill -9 until writes succeed", "s", restart)]);
         super::end(leg.cluster)?;
-        if args.contains(&"--write") {
-            let column = format!("{}{}", side.name(), if flushes { " `--flush`" } else { "" });
-            table::keep(root, |results| results.set_sustained(&column, minutes, &figures))?;
-        }
-        legs.push((side.name(), figures));
     }
-    print_table(&legs);
-    Ok(())
-}
-
-fn figure(name: &str, unit: &str, value: f64) -> Figure {
-    Figure { name: name.to_owned(), unit: unit.to_owned(), is_more_better: false, value }
+    Ok(vec![table])
 }
 
 struct Leg<'a> {
@@ -134,20 +128,17 @@ impl Leg<'_> {
         let all = |value: fn(&Window) -> f64| windows.iter().map(value);
         let median = |value| median_of(all(value).collect()).unwrap_or(f64::NAN);
         let mut figures = vec![
-            Figure {
-                is_more_better: true,
-                ..figure("rate of the median half minute", "MB/s", median(|w| w.mb_per_second))
-            },
-            figure("p50 of the median half minute", "ms", median(|w| w.p50_ms)),
-            figure("p99 of the first half minute", "ms", windows[0].p99_ms),
-            figure("p99 of the median half minute", "ms", median(|w| w.p99_ms)),
-            figure("p99 of the worst half minute", "ms", all(|w| w.p99_ms).fold(0.0, f64::max)),
+            Figure::more("rate of the median half minute", "MB/s", median(|w| w.mb_per_second)),
+            Figure::less("p50 of the median half minute", "ms", median(|w| w.p50_ms)),
+            Figure::less("p99 of the first half minute", "ms", windows[0].p99_ms),
+            Figure::less("p99 of the median half minute", "ms", median(|w| w.p99_ms)),
+            Figure::less("p99 of the worst half minute", "ms", all(|w| w.p99_ms).fold(0.0, f64::max)),
         ];
-        figures.extend(output.lines().map(Figure::parse).collect::<Result<Vec<_>, _>>()?);
+        figures.extend(Figure::parse_all(&output)?);
         figures.extend([
-            figure("CPU of all nodes", "s/GB", all(|w| w.cpu_s_per_gb).sum::<f64>() / window_count as f64),
-            figure("most memory of a node", "MB", all(|w| w.memory_mb).fold(0.0, f64::max)),
-            figure("uncommitted by the slower group at the end", "records", self.lag()? as f64),
+            Figure::less("CPU of all nodes", "s/GB", all(|w| w.cpu_s_per_gb).sum::<f64>() / window_count as f64),
+            Figure::less("most memory of a node", "MB", all(|w| w.memory_mb).fold(0.0, f64::max)),
+            Figure::less("uncommitted by the slower group at the end", "records", self.lag()? as f64),
         ]);
         Ok(figures)
     }

@@ -15,42 +15,30 @@ use acceptance::process;
 use acceptance::stories::http_get;
 
 use super::figures::{Figure, load, load_program};
-use super::{median_of, parse_numbers, table};
+use super::parse_numbers;
+use super::report::Table;
 
-const USAGE: &str = "usage: cargo xtask bench threads [--seconds N] [--rounds N] [--write]";
+const USAGE: &str = "usage: cargo xtask bench threads [--seconds N] [--rounds N]";
 /// Each load's name on the page, its number of replicas and nodes, and its arguments.
 const LOADS: [(&str, usize, &str); 3] = [
-    (
-        "three replicas, 2 readers, 8 partitions of 2 KB in a request",
-        3,
-        "--acks all --readers 2 --width 8 --batch 2500",
-    ),
-    ("one replica, 2 readers, 8 partitions of 2 KB in a request", 1, "--acks all --readers 2 --width 8 --batch 2500"),
-    ("one replica, 1 KB in a request", 1, "--acks 1 --batch 1000"),
+    ("three replicas, wide", 3, WIDE),
+    ("one replica, wide", 1, WIDE),
+    ("one replica, 1 KB", 1, "--acks 1 --batch 1000"),
 ];
+const WIDE: &str = "--acks all --readers 2 --width 8 --batch 2500";
 const COMMON: &str = "--partitions 96 --connections 48 --warm-up 3";
 /// In a fixed order, the connections catch up with each other and then queue for the same few partitions.
 const SLEEPING_LOAD: &str = "--replicas 1 --acks 1 --batch 100 --partitions 1000 --connections 256 --order random";
-pub const SLEEPING_THREADS: usize = 32;
-
-/// The medians of one load. The ratios compare the shared nodes with the independent ones, round by round.
-pub struct SharingSample {
-    pub name: &'static str,
-    pub mb_per_second: f64,
-    pub rate_ratio: f64,
-    /// It compares the bytes for each second of the nodes' CPU.
-    pub efficiency_ratio: f64,
-    pub pauses: Pauses,
-}
+const SLEEPING_THREADS: usize = 32;
 
 /// The pauses of the shared node that had the longest.
 #[derive(Default)]
-pub struct Pauses {
-    pub per_second: f64,
+struct Pauses {
+    per_second: f64,
     /// Their share of the time.
-    pub share: f64,
+    share: f64,
     /// The same without the wait for the other threads to stop.
-    pub work_share: f64,
+    work_share: f64,
 }
 
 struct Subject {
@@ -76,32 +64,31 @@ struct Bench<'a> {
     cores: usize,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut seconds, mut rounds) = (4, 5);
-    parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
+    parse_numbers(args, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
     let cores = available_parallelism().map_err(|e| e.to_string())?.get();
     let bench = Bench { env: &env, program: &program, seconds, rounds, cores };
-    let samples = LOADS.into_iter().map(|load| bench.compare(load)).collect::<Result<Vec<_>, _>>()?;
-    let sleeping = [bench.sleeping_rate(1)?, bench.sleeping_rate(SLEEPING_THREADS)?];
-    let [one, many] = sleeping;
-    println!("sleeping appends: {one:.0}/s with one thread, {many:.0}/s with {SLEEPING_THREADS}, {:.1}x", many / one);
-    let command = format!("cargo xtask bench threads {}", args.join(" "));
-    if args.contains(&"--write") {
-        table::keep(root, |results| results.set_threads(&samples, sleeping, &command))
-    } else {
-        Ok(())
+    let (mut sharing, mut sleeping) = (Table::new("threads"), Table::new("sleeping appends"));
+    for (name, nodes, arguments) in LOADS {
+        sharing.add(name, bench.compare(name, nodes, arguments)?);
     }
+    let (one, many) = (bench.sleeping_rate(1)?, bench.sleeping_rate(SLEEPING_THREADS)?);
+    for (head, rate) in [("1 thread".to_owned(), one), (format!("{SLEEPING_THREADS} threads"), many)] {
+        sleeping.add(&head, [Figure::more("appends", "1/s", rate), Figure::more("gain", "times", rate / one)]);
+    }
+    Ok(vec![sharing, sleeping])
 }
 
 impl Bench<'_> {
-    fn compare(&self, (name, nodes, arguments): (&'static str, usize, &str)) -> Result<SharingSample, String> {
+    /// Returns the figures of all rounds.
+    fn compare(&self, name: &str, nodes: usize, arguments: &str) -> Result<Vec<Figure>, String> {
         let arguments = format!("{COMMON} --replicas {nodes} {arguments}");
         let shared = [self.start(nodes, 0..self.cores, None)?];
         let independent =
             (0..self.cores).map(|cpu| self.start(nodes, cpu..cpu + 1, None)).collect::<Result<Vec<_>, _>>()?;
-        let mut rounds = Vec::new();
+        let mut figures = Vec::new();
         for round in 1..=self.rounds {
             let (one, many) = (self.window(&shared, &arguments)?, self.window(&independent, &arguments)?);
             println!(
@@ -112,27 +99,18 @@ impl Bench<'_> {
                 many.mb_per_second,
                 many.node_cores
             );
-            let rate_ratio = one.mb_per_second / many.mb_per_second;
-            let efficiency_ratio = rate_ratio * many.node_cores / one.node_cores;
-            let Pauses { per_second, share, work_share } = one.pauses;
-            rounds.push([one.mb_per_second, rate_ratio, efficiency_ratio, per_second, share, work_share]);
+            let rate = one.mb_per_second / many.mb_per_second * 100.0;
+            figures.extend([
+                Figure::more("produced", "MB/s", one.mb_per_second),
+                Figure::more("rate against independent nodes", "%", rate),
+                Figure::more("bytes for each CPU second against them", "%", rate * many.node_cores / one.node_cores),
+                Figure::less("time in pauses", "%", one.pauses.share * 100.0),
+                Figure::less("the same without the wait for other threads", "%", one.pauses.work_share * 100.0),
+                Figure::less("pauses", "1/s", one.pauses.per_second),
+            ]);
         }
         shared.into_iter().chain(independent).try_for_each(|subject| super::end(subject.cluster))?;
-        let median = |at: usize| median_of(rounds.iter().map(|round| round[at]).collect()).unwrap_or(f64::NAN);
-        let [mb_per_second, rate_ratio, efficiency_ratio, per_second, share, work_share] = std::array::from_fn(median);
-        println!(
-            "{name}: {:.0} % of the rate, {:.0} % of the bytes per CPU second, {per_second:.0} pauses/s that work for {:.2} % of the time",
-            rate_ratio * 100.0,
-            efficiency_ratio * 100.0,
-            work_share * 100.0
-        );
-        Ok(SharingSample {
-            name,
-            mb_per_second,
-            rate_ratio,
-            efficiency_ratio,
-            pauses: Pauses { per_second, share, work_share },
-        })
+        Ok(figures)
     }
 
     /// Returns the appends a second of one node on which each of them sleeps for 1 ms.

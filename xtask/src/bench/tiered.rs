@@ -13,8 +13,9 @@ use acceptance::tiered::{self, Store, local_segments};
 use acceptance::{process, wire};
 
 use super::client::{self, BATCH_RECORDS, RECORD_BYTES};
-use super::figures::{Figure, print_table};
+use super::figures::Figure;
 use super::median_of;
+use super::report::Table;
 use super::warm_up::{Limits, WarmUp};
 
 const USAGE: &str = "usage: cargo xtask bench tiered [--megabytes N] [--seconds N] [--rounds N] [--warm-up SECONDS] \
@@ -72,7 +73,7 @@ impl CatchUp {
     }
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut megabytes, mut seconds, mut rounds, mut warm_up) = (4_000, 5, 7, Limits::FULL.min_seconds);
     let mut flags = [
         ("--megabytes", &mut megabytes),
@@ -82,37 +83,32 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     ];
     let sides = super::parse_numbers(args, USAGE, &mut flags)?;
     let env = super::environment(root)?;
-    let mut legs = Vec::new();
+    let mut table = Table::new("tiered");
     for side in sides {
         let mut bench = Bench::start(&env, side)?;
         let idle_mb = bench.cluster.resident_mb(1).ok_or("the node has no resident memory")?;
         bench.fill(megabytes / 8)?;
         let untiered_mb = bench.peak_resident_mb()?;
-        let window = WINDOW_SECONDS.min(warm_up);
-        match side {
-            Side::Kafka => {
-                let limits = Limits { min_seconds: warm_up, max_seconds: 2 * warm_up };
-                println!("kafka's warm-up: {}", WarmUp::run(limits, window, || bench.warm(megabytes / 8, window))?);
-            }
-            Side::Zwirn => _ = bench.warm(megabytes / 8, 1)?,
-        }
+        let limits = match side {
+            Side::Kafka => Limits { min_seconds: warm_up, max_seconds: 2 * warm_up },
+            Side::Zwirn => Limits { min_seconds: 1, max_seconds: 1 },
+        };
+        let window = WINDOW_SECONDS.min(limits.min_seconds);
+        let warmed = WarmUp::run(limits, window, || bench.warm(megabytes / 8, window))?;
+        println!("{}'s warm-up: {warmed}", side.name());
         let mut figures = bench.measure(megabytes, Duration::from_secs(seconds), rounds)?;
-        figures.push(less("resident memory after the start", "MB", idle_mb as f64));
-        figures.push(less("resident memory at its peak before any topic is tiered", "MB", untiered_mb));
-        figures.push(less("resident memory at its peak", "MB", bench.peak_resident_mb()?));
-        legs.push((side.name(), figures));
+        figures.push(Figure::less("resident memory after the start", "MB", idle_mb as f64));
+        figures.push(Figure::less("resident memory at its peak before any topic is tiered", "MB", untiered_mb));
+        figures.push(Figure::less("resident memory at its peak", "MB", bench.peak_resident_mb()?));
+        figures.extend((side == Side::Kafka).then(|| warmed.figure()));
+        table.add(side.name(), figures);
         super::end(bench.cluster)?;
     }
-    print_table(&legs);
-    Ok(())
-}
-
-fn less(name: &str, unit: &str, value: f64) -> Figure {
-    Figure { name: name.to_owned(), unit: unit.to_owned(), is_more_better: false, value }
+    Ok(vec![table])
 }
 
 fn rate(name: &str, bytes: u64, time: Duration) -> Figure {
-    Figure { is_more_better: true, ..less(name, "MB/s", bytes as f64 / 1e6 / time.as_secs_f64()) }
+    Figure::more(name, "MB/s", bytes as f64 / 1e6 / time.as_secs_f64())
 }
 
 impl<'a> Bench<'a> {
@@ -160,16 +156,16 @@ impl<'a> Bench<'a> {
         self.fill(megabytes)?;
         let mut figures = self.copy()?;
         self.evict_store()?;
-        figures.push(less("first byte of a cold read, median", "ms", self.cold_reads()?));
+        figures.push(Figure::less("first byte of a cold read, median", "ms", self.cold_reads()?));
         // The machine's noise changes within a minute, so the two phases take turns.
         let (mut quiet, mut paced) = (Vec::new(), Vec::new());
         self.tool("configs", &format!("--alter --broker-defaults --add-config {QUOTA_KEY}={}", QUOTA_MB * 1_000_000))?;
         for round in 1..=rounds {
             self.evict_store()?;
             let phases = (self.measure_latency(time)?, self.produce_during_catch_up(LEAD_IN, time)?);
-            let (before, during) = (p99_us(&phases.0.producer), p99_us(&phases.1.producer));
+            let (before, during) = (p99_ms(&phases.0.producer), p99_ms(&phases.1.producer));
             println!(
-                "round {round}: a producer's p99 is {before:.0} µs when quiet, and {during:.0} µs under the quota"
+                "round {round}: a producer's p99 is {before:.2} ms when quiet, and {during:.2} ms under the quota"
             );
             quiet.push(phases.0);
             paced.push(phases.1);
@@ -179,15 +175,15 @@ impl<'a> Bench<'a> {
         let (started, before) = (Instant::now(), self.cpu()?);
         let bytes = self.catch_up()?;
         figures.push(rate("catching up from a cold store", bytes, started.elapsed()));
-        figures.push(less("CPU for catching up", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)));
+        figures.push(Figure::less("CPU for catching up", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)));
         self.evict_store()?;
         let busy = vec![self.produce_during_catch_up(Duration::ZERO, time)?];
         for (name, phases) in [("quiet", quiet), ("quota", paced), ("no quota", busy)] {
-            let median = |of: fn(&Phase) -> f64| median_of(phases.iter().map(of).collect()).unwrap_or_default();
-            figures.push(less(&format!("{name}: p99 of a producer"), "µs", median(|of| p99_us(&of.producer))));
-            figures.push(less(&format!("{name}: p99 of a bare timer"), "µs", median(|of| p99_us(&of.timer))));
-            let bytes = median(|of| of.bytes as f64) as u64;
-            figures.extend((bytes > 0).then(|| rate(&format!("{name}: catching up"), bytes, time)));
+            for phase in phases {
+                figures.push(Figure::less(&format!("{name}: p99 of a producer"), "ms", p99_ms(&phase.producer)));
+                figures.push(Figure::less(&format!("{name}: p99 of a bare timer"), "ms", p99_ms(&phase.timer)));
+                figures.extend((name != "quiet").then(|| rate(&format!("{name}: catching up"), phase.bytes, time)));
+            }
         }
         Ok(figures)
     }
@@ -247,7 +243,7 @@ impl<'a> Bench<'a> {
         }
         Ok(vec![
             rate("copying", bytes, time),
-            less("CPU for copying", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)),
+            Figure::less("CPU for copying", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)),
         ])
     }
 
@@ -369,8 +365,8 @@ fn first_batch(records: &[u8]) -> Option<(i64, usize)> {
     (size <= records.len()).then_some((i64::from_be_bytes(*base_offset), size))
 }
 
-fn p99_us(latencies: &[Duration]) -> f64 {
+fn p99_ms(latencies: &[Duration]) -> f64 {
     let mut latencies = latencies.to_vec();
     latencies.sort_unstable();
-    latencies[(latencies.len() - 1) * 99 / 100].as_secs_f64() * 1e6
+    latencies[(latencies.len() - 1) * 99 / 100].as_secs_f64() * 1e3
 }

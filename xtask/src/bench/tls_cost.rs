@@ -10,24 +10,17 @@ use acceptance::process;
 use acceptance::secured::Certificates;
 
 use super::figures::{Figure, load, load_program};
-use super::{median_of, parse_numbers, secured, table};
+use super::report::Table;
+use super::{median_of, parse_numbers, secured};
 
-const USAGE: &str = "usage: cargo xtask bench tls [--rounds N] [--seconds N] [--write]";
+const USAGE: &str = "usage: cargo xtask bench tls [--rounds N] [--seconds N]";
 const LOAD: &str = "--nodes-are brokers --topic tls --partitions 6 --connections 6 --batch 65536 --rate 50 --warm-up 1";
 /// The leader decrypts each byte and encrypts it twice, and both followers decrypt it.
 const AES_PASSES: f64 = 5.0;
 
-/// CPU seconds for each GB produced.
-pub struct TlsCost {
-    pub plain: f64,
-    pub encrypted: f64,
-    pub aes: f64,
-}
-
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let (mut rounds, mut seconds) = (7, 6);
-    parse_numbers(&numbers, USAGE, &mut [("--rounds", &mut rounds), ("--seconds", &mut seconds)])?;
+    parse_numbers(args, USAGE, &mut [("--rounds", &mut rounds), ("--seconds", &mut seconds)])?;
     let (env, program) = (super::environment(root)?, load_program(root)?);
     super::produce::touch_memory(4 << 30);
     let ports = free_ports(3)?;
@@ -49,19 +42,13 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         encrypted_costs.push(window(&encrypted, &tls)?);
     }
     [plain, encrypted].into_iter().try_for_each(super::end)?;
-    println!("plain text, s/GB: {plain_costs:.2?}\nTLS, s/GB: {encrypted_costs:.2?}");
     let median = |costs| median_of(costs).ok_or(USAGE);
-    let cost = TlsCost {
-        plain: median(plain_costs)?,
-        encrypted: median(encrypted_costs)?,
-        aes: AES_PASSES * aes_seconds_per_gb()?,
-    };
-    println!(
-        "AES, s/GB: {:.2}\nTLS without AES costs {:.2} times plain text",
-        cost.aes,
-        (cost.encrypted - cost.aes) / cost.plain
-    );
-    if args.contains(&"--write") { table::keep(root, |results| results.set_tls(&cost)) } else { Ok(()) }
+    let (plain, encrypted) = (median(plain_costs)?, median(encrypted_costs)?);
+    let (mut table, aes) = (Table::new("tls"), AES_PASSES * aes_seconds_per_gb()?);
+    let costs = [("plain text", plain), ("TLS", encrypted), ("AES alone", aes)];
+    table.add("zwirn", costs.map(|(name, cost)| Figure::less(name, "s/GB", cost)));
+    table.add("zwirn", [Figure::less("TLS without AES, against plain text", "times", (encrypted - aes) / plain)]);
+    Ok(vec![table])
 }
 
 /// Both sides choose AES-256-GCM, and a TLS record holds 16 KiB.

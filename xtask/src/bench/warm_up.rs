@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use super::figures::Figure;
+
 /// Two windows agree if the larger cost exceeds the smaller one by at most this share.
 const TOLERANCE: f64 = 0.05;
 
@@ -37,6 +39,13 @@ impl WarmUp {
             warm_up.seconds += seconds;
         }
         Ok(warm_up)
+    }
+
+    /// Returns the duration, for a row of the page.
+    pub fn figure(&self) -> Figure {
+        let name =
+            if self.is_stable() { "warm-up until two windows agreed" } else { "warm-up that ended at its limit" };
+        Figure::less(name, "s", self.seconds as f64)
     }
 
     fn is_stable(&self) -> bool {

@@ -6,7 +6,6 @@ use acceptance::cluster::Cluster;
 use acceptance::jars::{Kafka, PREVIOUS_KAFKA_VERSION};
 use acceptance::process::Running;
 
-pub const VERSION: &str = PREVIOUS_KAFKA_VERSION;
 /// The heap grows on demand, so the resident memory is not a fixed setting.
 const JVM: &[&str] = &["-Xms256m", "-Xmx2g", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"];
 
@@ -43,7 +42,7 @@ pub fn start(root: &Path, source: &str, destination: &Cluster) -> Result<Running
     let tasks = std::thread::available_parallelism().map_or(1, usize::from);
     let text = format!("{SETTINGS}tasks.max={tasks}\na.bootstrap.servers={source}\nb.bootstrap.servers={servers}\n");
     std::fs::write(&file, text).map_err(|e| format!("{}: {e}", file.display()))?;
-    let jars = Kafka::of_artifact(root, "connect-mirror", VERSION)?;
+    let jars = Kafka::of_artifact(root, "connect-mirror", PREVIOUS_KAFKA_VERSION)?;
     let mut command = jars.java("org.apache.kafka.connect.mirror.MirrorMaker", JVM);
     command.arg(&file).args(["--clusters", "b"]);
     Running::heard(command, &file.with_extension("err"), drop).map(|(java, _)| java)

@@ -17,7 +17,8 @@ use acceptance::process::{self, Running};
 
 use self::load::Load;
 use self::proxy::DelayProxy;
-use super::figures::{Figure, print_table};
+use super::figures::Figure;
+use super::report::Table;
 use super::warm_up::{Limits, WarmUp};
 
 const USAGE: &str =
@@ -35,7 +36,7 @@ struct Options {
     warm_up_seconds: u64,
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let mut options = Options { mb_per_second: 50, backlog_mb: 1_500, seconds: 10, warm_up_seconds: 60 };
     let mut flags = [
         ("--rate", &mut options.mb_per_second),
@@ -44,25 +45,22 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ("--warm-up", &mut options.warm_up_seconds),
     ];
     let sides = super::parse_numbers(args, USAGE, &mut flags)?;
-    let (env, mut legs) = (super::environment(root)?, Vec::new());
+    let (env, mut table) = (super::environment(root)?, Table::new("mirror"));
     for side in &sides {
-        let mut figures = Vec::new();
+        let copier = if *side == Side::Kafka { "MirrorMaker" } else { "mirror" };
         for (link, is_delayed) in [("direct", false), ("100 ms", true)] {
-            println!("{}, {link}", side.name());
+            let head = format!("{copier}, {link}");
+            println!("{head}");
             let leg = Leg::start(root, &env, *side, is_delayed)?;
-            for (name, unit, value) in leg.measure(&env, &options)? {
-                println!("    {name}: {value:.2} {unit}");
-                let (name, is_more_better) = (format!("{link}: {name}"), unit == "MB/s");
-                figures.push(Figure { name, unit: unit.to_owned(), is_more_better, value });
-            }
+            table.add(&head, leg.measure(&env, &options)?);
             drop(leg.mirror_maker);
             [leg.destination, leg.source].into_iter().try_for_each(super::end)?;
         }
-        legs.push((side.name(), figures));
     }
-    print_table(&legs);
-    println!("the column kafka is MirrorMaker 2 of Apache Kafka {}", mirror_maker::VERSION);
-    if sides.contains(&Side::Zwirn) { switchover::run(&env) } else { Ok(()) }
+    if sides.contains(&Side::Zwirn) {
+        table.add("mirror, direct", switchover::measure(&env)?);
+    }
+    Ok(vec![table])
 }
 
 fn tool(env: &Env, cluster: &Cluster, line: &str) -> Result<(), String> {
@@ -110,8 +108,7 @@ impl Leg {
         Ok(Leg { mirror_maker, source, destination, _proxy: proxy })
     }
 
-    /// Returns each figure's name, unit and value.
-    fn measure(&self, env: &Env, options: &Options) -> Result<Vec<(&'static str, &'static str, f64)>, String> {
+    fn measure(&self, env: &Env, options: &Options) -> Result<Vec<Figure>, String> {
         let load = Load::new(&self.source, &self.destination, options.mb_per_second, options.seconds);
         super::client::fill(&self.source, TOPIC, 1)?;
         load.wait_for_copy()?;
@@ -127,15 +124,18 @@ impl Leg {
         let memory: u64 = self.pids()[1..].iter().flatten().filter_map(|pid| process::resident_mb(*pid)).sum();
         let lags = load.lags()?;
         let lag_ms = |share: f64| lags[((lags.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e3;
-        Ok(vec![
-            ("top rate", "MB/s", load.drain_rate(options.backlog_mb, |is_paused| self.set_paused(env, is_paused))?),
-            ("CPU of the destination and MirrorMaker", "s/GB", destination + mirror_maker),
-            ("CPU of the destination alone", "s/GB", destination),
-            ("CPU of the source, with the producers' requests", "s/GB", source),
-            ("resident memory of the destination and MirrorMaker", "MB", memory as f64),
-            ("lag p50", "ms", lag_ms(0.5)),
-            ("lag p99", "ms", lag_ms(0.99)),
-        ])
+        let top_rate = load.drain_rate(options.backlog_mb, |is_paused| self.set_paused(env, is_paused))?;
+        let mut figures = vec![
+            Figure::less("CPU of the destination and MirrorMaker", "s/GB", destination + mirror_maker),
+            Figure::less("CPU of the destination alone", "s/GB", destination),
+            Figure::less("CPU of the source, with the producers' requests", "s/GB", source),
+            Figure::less("resident memory of the destination and MirrorMaker", "MB", memory as f64),
+            Figure::less("lag p50", "ms", lag_ms(0.5)),
+            Figure::less("lag p99", "ms", lag_ms(0.99)),
+            Figure::more("top rate", "MB/s", top_rate),
+        ];
+        figures.extend(self.mirror_maker.is_some().then(|| warm_up.figure()));
+        Ok(figures)
     }
 
     /// Returns the process ids of the source, the destination and MirrorMaker.

@@ -9,13 +9,14 @@ use acceptance::env::{Env, expect, wait_until};
 use acceptance::wire;
 
 use super::{LIMIT, PARTITIONS, TOPIC, each_partition, tool};
-use crate::bench::{client, end, median_of};
+use crate::bench::figures::Figure;
+use crate::bench::{client, end};
 
 const ROUNDS: usize = 5;
 const INTERVAL: Duration = Duration::from_millis(10);
 const SETTINGS: &str = "min.insync.replicas=2\n";
 
-pub fn run(env: &Env) -> Result<(), String> {
+pub fn measure(env: &Env) -> Result<Vec<Figure>, String> {
     let mut old = Cluster::start(env, "bench-switchover-a", SETTINGS)?;
     let mut new = Cluster::start_second(env, "bench-switchover-b", 3, SETTINGS)?;
     old.create_topic(env, TOPIC, PARTITIONS as u32, &[])?;
@@ -30,12 +31,11 @@ pub fn run(env: &Env) -> Result<(), String> {
             tool(env, &new, "mirror switchover dr")?;
             producers.join().expect("a client does not panic").map(|all| all.into_iter().max().unwrap_or_default())
         })?;
-        pauses.push(longest.as_secs_f64() * 1e3);
+        pauses.push(Figure::less("pause of a switchover", "ms", longest.as_secs_f64() * 1e3));
         std::mem::swap(&mut old, &mut new);
     }
-    let median = median_of(pauses.clone()).unwrap_or_default();
-    println!("a switchover stops the slowest partition's writes for {median:.0} ms, the median of {pauses:.0?}");
-    [old, new].into_iter().try_for_each(end)
+    [old, new].into_iter().try_for_each(end)?;
+    Ok(pauses)
 }
 
 fn write_pause(old: &Cluster, new: &Cluster, partition: i32) -> Result<Duration, String> {

@@ -4,8 +4,7 @@ use std::fmt::Write;
 
 use super::page::{label, times};
 use super::results::{Ratio, Results};
-use super::subject::Peer;
-use super::workloads::WORKLOADS;
+use crate::bench::workloads::{Figure, Peer, WORKLOADS, Workload};
 
 const WIDTH: f64 = 860.0;
 const LABELS: f64 = 380.0;
@@ -23,13 +22,9 @@ pub fn beside_floor(results: &Results) -> String {
     chart("How many times better the floor is than Zwirn", &rows(results, Peer::Floor, Peer::Zwirn), BAD, GOOD)
 }
 
-pub fn has_floor(results: &Results) -> bool {
-    !rows(results, Peer::Floor, Peer::Zwirn).is_empty()
-}
-
 fn rows(results: &Results, one: Peer, other: Peer) -> Vec<(String, Ratio)> {
     let figures = WORKLOADS.iter().flat_map(|workload| workload.figures.iter().map(move |figure| (workload, figure)));
-    let row = |(workload, figure): (&super::Workload, &super::workloads::Figure)| {
+    let row = |(workload, figure): (&Workload, &Figure)| {
         let ratio = results.ahead(workload.name, figure, one, other)?;
         Some((format!("{}: {}", workload.name, label(figure)), ratio))
     };

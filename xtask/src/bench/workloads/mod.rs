@@ -1,25 +1,19 @@
-//! `cargo xtask bench [NAME…]` generates the benchmark page. Apache Kafka, Zwirn and the floor take turns with the same
+//! `cargo xtask bench [NAME…]` measures the main table. Apache Kafka, Zwirn and the floor take turns with the same
 //! workloads, so that a change in the machine's speed affects all of them.
 
-mod page;
-mod plot;
-mod results;
+mod catalog;
 mod subject;
-mod workloads;
 
-use std::path::{Path, PathBuf};
-
-use acceptance::process::target_dir;
+use std::path::Path;
 
 use super::figures;
+use super::report::{Report, Results, Run, workload_figures};
 use super::warm_up::Limits;
-pub use results::{Kills, Results};
-use subject::{Peer, Subject};
-use workloads::{WORKLOADS, Workload};
+pub use catalog::{Figure, WORKLOADS, Workload};
+pub use subject::Peer;
+use subject::Subject;
 
-const USAGE: &str = "\
-usage: cargo xtask bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N] [--write]
-       cargo xtask bench page      regenerates docs/benchmarks.md from the stored figures";
+const USAGE: &str = "usage: cargo xtask bench [NAME]... [--quick] [--rounds N] [--seconds N] [--partitions N]";
 /// Apache Kafka repeats this many windows of a workload in which it has missed the rate. The others repeat none.
 const KAFKA_REPEATS: u32 = 2;
 
@@ -41,28 +35,18 @@ pub struct Scale {
 struct Options {
     names: Vec<String>,
     scale: Scale,
-    /// Whether to update the page in docs.
-    is_written: bool,
 }
 
 fn names() -> String {
     WORKLOADS.iter().map(|workload| workload.name).collect::<Vec<_>>().join(", ")
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    if args == ["page"] {
-        // Renders the page from the figures in docs/benchmarks.json.
-        let dir = root.join("docs");
-        return write(&dir, &Results::read(&dir));
-    }
+pub fn run(root: &Path, args: &[&str], run: &Run, report: &mut Report) -> Result<(), String> {
     let options = parse(args)?;
     let is_chosen = |w: &&Workload| options.names.is_empty() || options.names.iter().any(|name| name == w.name);
     let chosen: Vec<&Workload> = WORKLOADS.iter().filter(is_chosen).collect();
     let env = super::environment(root)?;
     let programs = figures::programs(root)?;
-    let dir = if options.is_written { root.join("docs") } else { target_dir(root).join("bench") };
-    let command = format!("cargo xtask bench {}", args.join(" ")).trim_end().replace(" --write", "");
-    let mut results = Results::read(&dir);
     super::produce::touch_memory(4 << 30);
     let mut peers = vec![Peer::Kafka, Peer::Zwirn, Peer::Floor];
     if let Err(missing) = &env.kafka {
@@ -75,24 +59,15 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         kafka.preheat(options.scale.jvm_preheat)?;
     }
     for workload in chosen {
-        results.begin(workload, &command)?;
-        measure(workload, &mut subjects, &options.scale, &mut results)
+        report.results.begin(workload, run);
+        measure(workload, &mut subjects, &options.scale, &mut report.results)
             .map_err(|e| format!("{}: {e}", workload.name))?;
         // A later failure keeps these figures.
-        write(&dir, &results)?;
+        report.save()?;
     }
     subjects.into_iter().try_for_each(Subject::end)?;
-    println!("\n{}", page::table(&results));
-    println!("{}", dir.join("benchmarks.md").display());
+    println!("\n{}", workload_figures(&report.results));
     Ok(())
-}
-
-/// Adds another benchmark's results to the page in docs.
-pub fn keep(root: &Path, found: impl FnOnce(&mut Results) -> Result<(), String>) -> Result<(), String> {
-    let dir = root.join("docs");
-    let mut results = Results::read(&dir);
-    found(&mut results)?;
-    write(&dir, &results)
 }
 
 /// Measures all rounds of a workload. Apache Kafka is the first subject, if it takes part.
@@ -150,22 +125,6 @@ fn record(workload: &Workload, peer: Peer, values: Vec<Option<f64>>, results: &m
     }
 }
 
-fn write(dir: &Path, results: &Results) -> Result<(), String> {
-    std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
-    let previous = std::fs::read_to_string(dir.join("benchmarks.md")).unwrap_or_default();
-    let files = [
-        ("benchmarks.json", results.to_json()),
-        ("benchmarks.md", page::page(results, &previous)),
-        ("benchmarks-kafka.svg", plot::beside_kafka(results)),
-        ("benchmarks-floor.svg", plot::beside_floor(results)),
-    ];
-    for (name, text) in files {
-        let path: PathBuf = dir.join(name);
-        std::fs::write(&path, text).map_err(|e| format!("{}: {e}", path.display()))?;
-    }
-    Ok(())
-}
-
 fn parse(args: &[&str]) -> Result<Options, String> {
     let full = Scale {
         rounds: 3,
@@ -177,11 +136,11 @@ fn parse(args: &[&str]) -> Result<Options, String> {
     };
     let quick =
         Scale { rounds: 1, seconds: 3, jvm_preheat: 30, jvm_warm_up: Limits::QUICK, cold_mb: 1_000, partitions: 1_000 };
-    let mut options = Options { names: Vec::new(), scale: full, is_written: args.contains(&"--write") };
+    let mut options = Options { names: Vec::new(), scale: full };
     if args.contains(&"--quick") {
         options.scale = quick;
     }
-    let mut rest = args.iter().filter(|arg| !["--quick", "--write"].contains(*arg));
+    let mut rest = args.iter().filter(|arg| **arg != "--quick");
     while let Some(arg) = rest.next() {
         let mut number = || rest.next().and_then(|n| n.parse::<u32>().ok()).filter(|n| *n > 0).ok_or(USAGE);
         match *arg {
