@@ -95,7 +95,6 @@ pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
         };
         let window = WINDOW_SECONDS.min(limits.min_seconds);
         let warmed = WarmUp::run(limits, window, || bench.warm(megabytes / 8, window))?;
-        println!("{}'s warm-up: {warmed}", side.name());
         let mut figures = bench.measure(megabytes, Duration::from_secs(seconds), rounds)?;
         figures.push(Figure::less("resident memory after the start", "MB", idle_mb as f64));
         figures.push(Figure::less("resident memory at its peak before any topic is tiered", "MB", untiered_mb));
