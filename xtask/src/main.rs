@@ -73,7 +73,7 @@ usage: cargo xtask <command>
                           runs the same workloads against Apache Kafka, Zwirn and a minimal baseline program;
                           --quick takes more than seven minutes
   bench all [--from SUBJECT]
-                          measures every table of docs/benchmarks.md, in about four hours; needs root
+                          measures every table of docs/benchmarks.md, in an estimated four hours; needs root
   bench … --write         puts the results into docs/benchmarks.md instead of target/bench
   bench page              fills the tables of docs/benchmarks.md from docs/benchmarks.json
   bench produce [--seconds N] [--pairs N] [--only kafka|zwirn]

@@ -24,7 +24,7 @@ const TOP_RATE_GUESS: u64 = 60_000;
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\n\
                         auto.create.topics.enable=false\n";
 
-/// What the tool reports.
+/// The rate and the latencies from the last line of `kafka-producer-perf-test`.
 #[derive(Default)]
 struct Summary {
     mb_per_s: f64,
