@@ -47,8 +47,6 @@ impl Partition {
         copy.take_over(&mut self.log)?;
         copy.on_high_watermark(self.high_watermark);
         let old = std::mem::replace(&mut self.log, copy);
-        // More of the copy may be flushed.
-        self.maybe_advance();
         self.check();
         Ok(old)
     }

@@ -9,7 +9,7 @@ use protocol::Offset;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::backlog::Lane;
+use crate::backlog::{Lane, Swap};
 use crate::checkpoint::{is_full, replace_unless_full};
 use crate::damage::DAMAGE_FILE;
 use crate::disk::{DiskRef, FileRef, OpenMode, unless_missing};
@@ -32,8 +32,8 @@ pub(crate) struct FlushProgress {
     pub upto: Offset,
     /// See [`Log::distrust_recovery_point`].
     is_recovery_point_doubtful: bool,
-    /// Until the next flush, only flushed records are acknowledged, as with `flush.messages=1`.
-    pub holds_acknowledgements: bool,
+    /// The next flush waits for this swap. Until then only flushed records are acknowledged, as with `flush.messages=1`.
+    pub swap: Option<Arc<Swap>>,
 }
 
 pub struct FlushWork {
@@ -54,6 +54,8 @@ pub struct FlushWork {
     /// The log directory of those files, and the id that it had at the start.
     pub(crate) log_dir: Option<Box<(PathBuf, Uuid)>>,
     pub(crate) backlog: Option<Arc<Lane>>,
+    /// The work fails unless this swap succeeds.
+    pub(crate) swap: Option<Arc<Swap>>,
     /// Logs to close.
     pub(crate) closing: Mutex<Vec<Log>>,
     /// After the run, everything below this offset is on disk.
@@ -80,6 +82,7 @@ impl FlushWork {
             replacements,
             log_dir: None,
             backlog: None,
+            swap: None,
             closing: Mutex::new(Vec::new()),
             upto: Offset::ZERO,
         }
@@ -127,6 +130,9 @@ impl FlushWork {
         while let Some(log) = closing.last_mut() {
             log.close()?;
             closing.pop();
+        }
+        if let Some(swap) = &self.swap {
+            swap.finish()?;
         }
         // Records whose sync fails may be lost, so the error must not pass for that of a full disk.
         let sync_failed =
@@ -209,7 +215,8 @@ impl Log {
         }
         let from = self.segments.range(..=self.recovery_point).next_back().map_or(Offset::MIN, |(base, _)| *base);
         let (path, upto) = (self.dir.clone(), self.written_end());
-        let mut work = FlushWork { path, upto, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
+        let swap = self.flushing.swap.clone();
+        let mut work = FlushWork { path, upto, swap, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
         for (base, segment) in self.segments.range(from.min(self.unsynced_from.unwrap_or(Offset::MAX))..) {
             match segment.opened() {
                 Some(file) => work.files.push(file.clone()),
@@ -235,7 +242,7 @@ impl Log {
     pub fn on_flushed(&mut self, upto: Offset) {
         // The flush does not cover records that were appended after a truncation during it.
         self.recovery_point = self.recovery_point.max(upto.min(self.flushing.upto));
-        (self.flushing.is_recovery_point_doubtful, self.flushing.holds_acknowledgements) = (false, false);
+        (self.flushing.is_recovery_point_doubtful, self.flushing.swap) = (false, None);
         let unflushed = self.recovery_point.saturating_add(1)..=self.next_offset;
         for base in self.unflushed_marks.extract_if(.., |base| !unflushed.contains(base)) {
             // A mark that stays has no effect below the recovery point.
@@ -257,7 +264,7 @@ impl Log {
 
     #[inline]
     fn exceeds_flush_messages(&self, end: Offset) -> bool {
-        let unflushed_max = if self.flushing.holds_acknowledgements { 0 } else { self.config.flush_messages - 1 };
+        let unflushed_max = if self.flushing.swap.is_some() { 0 } else { self.config.flush_messages - 1 };
         self.synced_end().saturating_add(unflushed_max) < end
     }
 

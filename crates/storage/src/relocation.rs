@@ -3,9 +3,11 @@
 
 use std::path::Path;
 
-use crate::Log;
-use crate::disposal;
+use protocol::wire::Uuid;
+
+use crate::disposal::{self, PendingDeletion};
 use crate::log::StorageError;
+use crate::{Backlog, Log, Swap};
 
 impl Log {
     /// Takes over the state that a complete copy cannot derive from its batches: epochs without
@@ -36,16 +38,35 @@ impl Log {
         self.lost_end = original.lost_end.take();
         original.requested_start().into_iter().for_each(|offset| self.set_requested_start(offset));
         original.pending_replay.take().into_iter().for_each(|pending| self.note_stale_producers(pending.repaired));
-        // A start prefers the original until both directories are renamed, and the next flush waits for that.
-        self.flushing.holds_acknowledgements = true;
-        self.sync_in_background().map_err(|e| self.failed(e))
+        Ok(())
+    }
+
+    /// Retires the `original` and gives this copy the name `to`, in the background. A start prefers the original while it has
+    /// its name, so the log acknowledges no new record until a flush has seen the swap succeed.
+    pub fn begin_swap(&mut self, backlog: &Backlog, original: &Path, to: &Path, unique: Uuid) -> PendingDeletion {
+        let unflushed = self.segments.values().filter(|s| self.segment_end(s.base_offset) > self.recovery_point);
+        let unsynced = unflushed.map(|segment| segment.path().to_owned()).collect();
+        let (swap, deletion) = disposal::swap_logs(backlog, unsynced, &self.dir, to, original, unique);
+        self.flushing.swap = Some(swap);
+        self.on_renamed(to);
+        deletion
+    }
+
+    /// Returns the swap that is running or has failed.
+    pub fn swap(&self) -> Option<&Swap> {
+        self.flushing.swap.as_deref()
     }
 
     /// Durably renames the log's directory within its parent.
     pub fn rename_to(&mut self, to: &Path) -> Result<(), StorageError> {
         self.cancel_cleaning();
-        self.invalidate_checks();
         disposal::rename_log(&*self.disk, &self.dir, to).map_err(|e| self.failed(e))?;
+        self.on_renamed(to);
+        Ok(())
+    }
+
+    fn on_renamed(&mut self, to: &Path) {
+        self.invalidate_checks();
         self.dir = to.to_owned();
         self.epochs.moved_to(to);
         for segment in self.segments.values_mut() {
@@ -54,13 +75,5 @@ impl Log {
         self.pending_deletions.iter_mut().for_each(|(_, pending)| pending.moved_to(to));
         // The next flush waits for the new name.
         self.dir_is_dirty = true;
-        Ok(())
-    }
-
-    /// Syncs what was copied since the last flush, before the rename that retires the original.
-    fn sync_in_background(&self) -> std::io::Result<()> {
-        let mut unflushed = self.segments.values().filter(|s| self.segment_end(s.base_offset) > self.recovery_point);
-        unflushed.try_for_each(|segment| self.disk.sync_file_later(segment.path()))?;
-        self.disk.sync_dir_later(&self.dir)
     }
 }

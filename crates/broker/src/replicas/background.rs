@@ -260,10 +260,7 @@ impl Replicas {
         };
         if has_caught_up && future_replicas::settle_move(key, is_complete, &mut lifecycle_context!(self), world) {
             match self.futures.finish_move(key, &mut self.purgatory, &mut lifecycle_context!(self), world) {
-                Ok(failures) => {
-                    self.write_checkpoints();
-                    self.handle_failures(failures, world);
-                }
+                Ok(()) => self.write_checkpoints(),
                 Err(error) => self.storage_failed(error, world),
             }
         }

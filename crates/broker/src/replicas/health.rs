@@ -53,8 +53,10 @@ pub(super) fn disk_delays(
     let mut delays = (0..dirs.len()).map(|dir| dirs.write_delay_ms(dir, now)).collect::<Vec<i64>>();
     for (key, began_ms) in flushes {
         let Some(replica) = table.get(key) else { continue };
-        if replica.partition.log().needs_flush() && replica.partition.state().replicas.len() > 1 {
-            delays[replica.dir()] = delays[replica.dir()].max(now.mono_ms - began_ms);
+        let log = replica.partition.log();
+        if log.needs_flush() && replica.partition.state().replicas.len() > 1 {
+            let dir = log.swap().and_then(|swap| dirs.index_of(swap.awaited_path())).unwrap_or(replica.dir());
+            delays[dir] = delays[dir].max(now.mono_ms - began_ms);
         }
     }
     dirs.online(config).map(|dir| (dirs[dir].id, delays[dir])).collect()

@@ -181,8 +181,28 @@ fn the_original_stays_if_the_last_sync_of_its_copy_fails() {
     let copy = disk.paths().into_iter().find(|path| path.to_string_lossy().contains("-future/")).expect("a copy");
     disk.plant(copy.parent().expect("its directory"), Op::Sync, std::io::ErrorKind::Other);
     cluster.run(2_000);
-    let names = format!("{:?}", cluster.members[&1].disk.read_dir(Path::new(&from)));
-    assert!(names.contains("-stray"), "{names}");
+    cluster.restart_changed(&[1], |_, disk| disk.heal());
+    assert_eq!(cluster.values(1, topic).len(), 2);
+}
+
+/// A start without the copy's disk serves the original, so the copy must not go on without it.
+#[test]
+fn a_replica_goes_offline_if_its_original_cannot_be_renamed() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("file.delete.delay.ms", "0")]);
+    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
+    let from = cluster.place(1, "t", 0).expect("it rests");
+    cluster.members[&1].disk.plant(format!("{from}/t-0"), Op::Write, std::io::ErrorKind::StorageFull);
+    assert_eq!(cluster.alter_dir(1, "t", 0, other(&from)), ErrorCode::None);
+    cluster.run(2_000);
+    assert_ne!(cluster.produce(1, topic, "refused").0, ErrorCode::None);
+    assert!(cluster.log_dirs(1).values().all(|dir| dir.0 == ErrorCode::None));
+    assert_eq!(cluster.alter_dir(1, "t", 0, &from), ErrorCode::KafkaStorageError);
+    cluster.restart_changed(&[1], |_, disk| disk.heal());
+    cluster.run_until("the move ends", |c| c.place(1, "t", 0).as_deref() == Some(other(&from)));
+    assert_eq!(cluster.produce(1, topic, "b"), (ErrorCode::None, 1));
+    assert_eq!(cluster.values(1, topic), ["a", "b"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
+use super::swap::{Step, Swap};
 use crate::checkpoint::is_full;
 use crate::disk::{Disk, DiskRef, NameFilter};
 use crate::disposal::Permit;
@@ -15,8 +16,6 @@ use crate::writes::{SegmentFile, WriteQueue};
 
 /// The limit of changes for one run of a worker, because other work waits for that worker.
 const CHANGES_PER_RUN: usize = 256;
-/// A lane remembers this many failed syncs for the lanes that wait for it.
-const FAILED_SYNCS_MAX: usize = 10_000;
 
 pub(super) enum Change {
     Rename {
@@ -44,23 +43,23 @@ pub(super) enum Change {
         queue: Arc<WriteQueue>,
         _files: Vec<Arc<SegmentFile>>,
     },
-    /// A place in this lane that another lane waits for.
-    Mark(Arc<PathBuf>),
-    AwaitMark {
-        dir: PathBuf,
-        lane: Arc<Lane>,
-        mark: Arc<PathBuf>,
-        /// The next rename of `dir` leads here if a sync within the mark's path has failed.
-        fallback: Option<PathBuf>,
-    },
+    Swap(Arc<Swap>, Step),
 }
 
 impl Change {
+    /// Returns the old and the new name if the change is a rename.
+    pub fn rename(&self) -> Option<(&Path, &Path)> {
+        match self {
+            Change::Rename { from, to, .. } => Some((from, to)),
+            Change::Swap(swap, step) => swap.rename(*step),
+            _ => None,
+        }
+    }
+
     /// Whether the change affects what a path refers to.
     fn affects(&self, path: &Path) -> bool {
         let is_related = |changed: &Path| is_within(path, changed) || is_within(changed, path);
         match self {
-            Change::Rename { from, to, .. } => is_related(from) || is_related(to),
             Change::RemoveFile(changed, _) | Change::RemoveDir(changed, _) | Change::Replace { path: changed, .. } => {
                 is_related(changed)
             }
@@ -68,19 +67,18 @@ impl Change {
                 path == dir || path.strip_prefix(dir).is_ok_and(|rest| which(&rest.to_string_lossy()))
             }
             Change::AwaitWrites { dir, .. } => is_related(dir),
-            _ => false,
+            _ => self.rename().is_some_and(|(from, to)| is_related(from) || is_related(to)),
         }
     }
 
     /// Whether a sync of `dir` must cover the change.
     pub fn is_within(&self, dir: &Path) -> bool {
         match self {
-            Change::Rename { from, to, .. } => from.parent() == Some(dir) || to.parent() == Some(dir),
             Change::RemoveFile(path, _) | Change::RemoveDir(path, _) | Change::Replace { path, .. } => {
                 path.parent() == Some(dir)
             }
             Change::RemoveFiles { dir: changed, .. } => changed == dir,
-            _ => false,
+            _ => self.rename().is_some_and(|(from, to)| from.parent() == Some(dir) || to.parent() == Some(dir)),
         }
     }
 
@@ -94,21 +92,14 @@ impl Change {
             | Change::SyncFile(path)
             | Change::SyncDir(path)
             | Change::SetModified(path, _)
-            | Change::AwaitWrites { dir: path, .. }
-            | Change::AwaitMark { dir: path, .. } => path,
-            Change::Mark(path) => path,
+            | Change::AwaitWrites { dir: path, .. } => path,
+            Change::Swap(swap, step) => swap.path(*step),
         }
     }
 
     fn execute(&self, disk: &dyn Disk) -> io::Result<()> {
         match self {
-            // The log already uses the new name, so even a full disk is a failure here.
-            Change::Rename { from, to, permit } => {
-                disk.rename_later(from, to, *permit).map_err(|error| match is_full(&error) {
-                    true => io::Error::new(io::ErrorKind::InvalidData, format!("the rename failed: {error}")),
-                    false => error,
-                })
-            }
+            Change::Rename { from, to, permit } => disk.rename_later(from, to, *permit).map_err(rename_error),
             Change::Replace { path, bytes } => disk.replace_later(path, bytes.clone()),
             Change::RemoveFile(path, permit) => disk.remove_file_later(path, *permit),
             Change::RemoveDir(path, permit) => disk.remove_dir_later(path, *permit),
@@ -125,27 +116,28 @@ impl Change {
                 queue.await_cancellation();
                 Ok(())
             }
-            Change::Mark(_) => Ok(()),
-            Change::AwaitMark { lane, mark, .. } => {
-                lane.settle_all(&|change| matches!(change, Change::Mark(other) if Arc::ptr_eq(mark, other)))
+            Change::Swap(swap, step) => {
+                swap.run(*step);
+                Ok(())
             }
         }
     }
 
-    /// After this change has run, returns a directory and the name that its next rename has to give it instead.
-    fn redirect(&self) -> Option<(PathBuf, PathBuf)> {
-        let Change::AwaitMark { dir, lane, mark, fallback: Some(fallback) } = self else { return None };
-        lane.state().failed_syncs.iter().find(|path| is_within(path, mark))?;
-        tracing::warn!(copy = %mark.display(), kept = %fallback.display(), "the copy's last sync has failed, so its original is kept");
-        Some((dir.clone(), fallback.clone()))
-    }
-
     /// Whether this change must be dropped after `failed`. The original segments of a compaction
-    /// must stay if their replacement could not be renamed.
-    fn depends_on(&self, failed: &Change) -> bool {
+    /// must stay if their replacement could not be renamed. The logs in `root` are independent of each other.
+    fn depends_on(&self, failed: &Change, root: &Path) -> bool {
         matches!(failed, Change::Rename { .. })
             && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
             && self.path().parent() == failed.path().parent()
+            && self.path().parent() != Some(root)
+    }
+}
+
+/// The log already uses the new name, so even a full disk is a failure.
+pub(super) fn rename_error(error: io::Error) -> io::Error {
+    match is_full(&error) {
+        true => io::Error::new(io::ErrorKind::InvalidData, format!("the rename failed: {error}")),
+        false => error,
     }
 }
 
@@ -156,10 +148,6 @@ struct State {
     running: Option<Arc<Change>>,
     /// The number of changes that have begun.
     started: u64,
-    /// The last syncs that have failed.
-    failed_syncs: VecDeque<PathBuf>,
-    /// The result of [`Change::redirect`], until that rename begins.
-    redirect: Option<(PathBuf, PathBuf)>,
     /// The first unreported failure. It happened in a caller that was running the queue for an
     /// unrelated path.
     failure: Option<io::Error>,
@@ -217,7 +205,7 @@ impl Lane {
     pub fn has_pending_sync(&self) -> bool {
         let state = self.state();
         let mut all = state.waiting.iter().chain(state.running.as_deref());
-        all.any(|change| matches!(change, Change::SyncFile(_) | Change::SyncDir(_)))
+        all.any(|change| matches!(change, Change::SyncFile(_) | Change::SyncDir(_) | Change::Swap(..)))
     }
 
     /// Returns whether the caller is the one that has to start a worker.
@@ -252,7 +240,7 @@ impl Lane {
     }
 
     /// Stores a failure for the next run to report.
-    fn note_failure(&self, done: io::Result<()>) {
+    pub(super) fn note_failure(&self, done: io::Result<()>) {
         let Err(error) = done else { return };
         let mut state = self.state();
         state.failure.get_or_insert(error);
@@ -265,27 +253,15 @@ impl Lane {
             drop(self.done.wait(state).expect("not poisoned"));
             return Some((running, Ok(())));
         }
-        let mut change = next_change(&mut state.waiting)?;
-        if let Change::Rename { from, to, .. } = &mut change
-            && let Some((_, fallback)) = state.redirect.take_if(|(dir, _)| dir == from)
-        {
-            *to = fallback;
-        }
-        let change = Arc::new(change);
+        let change = Arc::new(next_change(&mut state.waiting)?);
         state.running = Some(change.clone());
         state.started += 1;
         drop(state);
         let result = change.execute(&*self.disk);
-        let redirect = change.redirect();
         let mut state = self.state();
-        state.redirect = redirect.or(state.redirect.take());
         state.running = None;
         if result.is_err() {
-            if let Change::SyncFile(path) | Change::SyncDir(path) = &*change {
-                state.failed_syncs.push_front(path.clone());
-                state.failed_syncs.truncate(FAILED_SYNCS_MAX);
-            }
-            state.waiting.retain(|later| !later.depends_on(&change));
+            state.waiting.retain(|later| !later.depends_on(&change, &self.root));
         }
         self.has_changes.store(state.is_busy(), Ordering::Release);
         drop(state);
@@ -364,12 +340,12 @@ fn next_change(waiting: &mut VecDeque<Change>) -> Option<Change> {
 fn current_name(state: &State, path: &Path) -> Option<PathBuf> {
     let mut name = path.to_owned();
     for change in state.waiting.iter().rev() {
-        match change {
-            Change::Rename { from, to, .. } if is_within(&name, to) => {
+        match change.rename() {
+            Some((from, to)) if is_within(&name, to) => {
                 let inner = name.strip_prefix(to).ok()?;
-                name = if inner.as_os_str().is_empty() { from.clone() } else { from.join(inner) };
+                name = if inner.as_os_str().is_empty() { from.to_owned() } else { from.join(inner) };
             }
-            change if change.affects(&name) => return None,
+            _ if change.affects(&name) => return None,
             _ => {}
         }
     }

@@ -7,6 +7,7 @@
 //! first runs the queue up to that change.
 
 mod lane;
+mod swap;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode, write_
 use crate::disposal::Permit;
 use lane::Change;
 pub(crate) use lane::Lane;
+pub use swap::Swap;
+pub(crate) use swap::SwapPaths;
 
 pub struct Backlog {
     disk: DiskRef,
@@ -64,22 +67,9 @@ impl Backlog {
         self.lanes.iter().map(|lane| lane.finish()).fold(Ok(()), Result::and)
     }
 
-    /// Later changes on the disk of `then` wait for the changes so far on the disk of `first`.
-    pub fn order(&self, first: &Path, then: &Path) {
-        self.await_lane(first, then, None);
-    }
-
-    /// Like [`Backlog::order`], but the next rename of `then` leads to `fallback` if a sync within `first` has failed.
-    pub fn order_if_synced(&self, first: &Path, then: &Path, fallback: PathBuf) {
-        self.await_lane(first, then, Some(fallback));
-    }
-
-    fn await_lane(&self, first: &Path, then: &Path, fallback: Option<PathBuf>) {
-        let (lane, mark) = (self.lane(first).clone(), Arc::new(first.to_owned()));
-        if !Arc::ptr_eq(&lane, self.lane(then)) {
-            lane.put(Change::Mark(mark.clone()));
-            self.put(Change::AwaitMark { dir: then.to_owned(), lane, mark, fallback });
-        }
+    pub(crate) fn swap(&self, paths: SwapPaths, permit: Permit) -> Arc<Swap> {
+        let (source, target) = (self.lane(&paths.original).clone(), self.lane(&paths.copy).clone());
+        Swap::begin(paths, source, target, permit)
     }
 }
 
@@ -134,7 +124,7 @@ impl Disk for Backlog {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         // The directory itself may still have a pending rename.
-        let names = |change: &Change| matches!(change, Change::Rename { to, .. } if path.starts_with(to));
+        let names = |change: &Change| change.rename().is_some_and(|(_, to)| path.starts_with(to));
         self.lane(path).settle_all(&|change| change.is_within(path) || names(change))?;
         self.disk.sync_dir(path)
     }
@@ -311,33 +301,37 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_waits_for_another_only_if_it_is_told_to() {
-        let inner = MemDisk::new();
-        let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into(), "/e".into()]);
-        let rename = |from: &str, to: &str| backlog.rename_later(Path::new(from), Path::new(to), TEST_PERMIT).unwrap();
-        file(&*backlog, "/d/a", b"");
-        file(&*backlog, "/e/a", b"");
-        rename("/d/a", "/d/b");
-        rename("/e/a", "/e/b");
-        assert!(backlog.exists(Path::new("/e/b")) && inner.exists(Path::new("/d/a")));
-        backlog.order(Path::new("/d"), Path::new("/e"));
-        rename("/e/b", "/e/c");
-        assert!(backlog.exists(Path::new("/e/c")) && inner.exists(Path::new("/d/b")));
+    fn a_swap_stops_at_its_first_failure() {
+        for (fault, names) in [
+            (None, ["/d/retired/a", "/e/t-0/a"]),
+            (Some(("/e/copy/a", Op::Sync)), ["/d/t-0/a", "/e/copy/a"]),
+            (Some(("/d/t-0", Op::Write)), ["/d/t-0/a", "/e/copy/a"]),
+            (Some(("/d", Op::Sync)), ["/d/retired/a", "/e/copy/a"]),
+            (Some(("/e/copy", Op::Write)), ["/d/retired/a", "/e/copy/a"]),
+        ] {
+            let inner = MemDisk::new();
+            let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into(), "/e".into()]);
+            ["/d/t-0/a", "/e/copy/a"].into_iter().for_each(|path| file(&*backlog, path, b""));
+            fault.into_iter().for_each(|(path, op)| inner.plant(path, op, io::ErrorKind::Other));
+            let [copy, replica, original, retired] = ["/e/copy", "/e/t-0", "/d/t-0", "/d/retired"].map(PathBuf::from);
+            let paths = SwapPaths { unsynced: vec![copy.join("a")], copy, replica, original, retired };
+            let swap = backlog.swap(paths, TEST_PERMIT);
+            assert_eq!((swap.finish().is_ok(), backlog.finish().is_ok()), (fault.is_none(), fault.is_none()));
+            assert_eq!(inner.paths(), names.map(PathBuf::from), "{fault:?}");
+            assert_eq!(swap.original().is_some(), names[0] == "/d/t-0/a");
+        }
     }
 
     #[test]
-    fn only_a_failed_sync_of_the_copy_keeps_its_original() {
-        for (failing, is_kept) in [("/e/copy/a", true), ("/e/other/a", false)] {
-            let inner = MemDisk::new();
-            let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into(), "/e".into()]);
-            ["/d/original/a", "/e/copy/a", "/e/other/a"].into_iter().for_each(|path| file(&*backlog, path, b""));
-            inner.plant(failing, Op::Sync, io::ErrorKind::Other);
-            ["/e/other/a", "/e/copy/a"].into_iter().for_each(|path| backlog.sync_file_later(Path::new(path)).unwrap());
-            backlog.order_if_synced(Path::new("/e/copy"), Path::new("/d/original"), "/d/stray".into());
-            backlog.rename_later(Path::new("/d/original"), Path::new("/d/deleted"), TEST_PERMIT).unwrap();
-            assert!(backlog.finish().is_err());
-            assert_eq!(inner.exists(Path::new("/d/stray/a")), is_kept, "{failing}");
+    fn a_log_that_cannot_be_renamed_does_not_hold_back_another() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into()]);
+        for name in ["/d/t-0", "/d/u-0"] {
+            file(&*backlog, &format!("{name}/a"), b"");
+            backlog.rename_later(Path::new(name), Path::new(&format!("{name}-delete")), TEST_PERMIT).expect("queued");
         }
+        inner.plant("/d/t-0", Op::Write, io::ErrorKind::PermissionDenied);
+        assert!(backlog.finish().is_err() && inner.exists(Path::new("/d/u-0-delete/a")));
     }
 
     #[test]

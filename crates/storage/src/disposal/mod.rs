@@ -19,10 +19,12 @@ mod tail;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use protocol::Offset;
 use protocol::wire::Uuid;
 
+use crate::backlog::{Backlog, Swap, SwapPaths};
 use crate::disk::{Disk, DiskFile, unless_missing};
 use crate::log_dir::{DirKind, hex, parse_partition_dir};
 use crate::quarantine::Entry;
@@ -178,9 +180,20 @@ pub(crate) fn restore_log(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result
     disk.sync_dir(to.parent().unwrap_or(Path::new("/")))
 }
 
-/// The path to which [`set_aside`] renames a partition's directory.
-pub fn stray_path(dir: &Path, unique: Uuid) -> PathBuf {
-    retired_path(dir, "stray", unique)
+/// Renames a moved replica's `original` to `-delete` in the background, and then its `copy` to `replica`.
+pub(crate) fn swap_logs(
+    backlog: &Backlog,
+    unsynced: Vec<PathBuf>,
+    copy: &Path,
+    replica: &Path,
+    original: &Path,
+    unique: Uuid,
+) -> (Arc<Swap>, PendingDeletion) {
+    tracing::debug!(dir = %original.display(), reason = ?Deletion::Duplicate, "deleting a log");
+    let retired = retired_path(original, "delete", unique);
+    let deletion = PendingDeletion { path: retired.clone(), is_dir: true };
+    let paths = SwapPaths { unsynced, copy: copy.into(), replica: replica.into(), original: original.into(), retired };
+    (backlog.swap(paths, PERMIT), deletion)
 }
 
 fn retire(disk: &dyn Disk, dir: &Path, suffix: &str, unique: Uuid) -> io::Result<PathBuf> {

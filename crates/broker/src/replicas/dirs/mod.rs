@@ -293,6 +293,10 @@ impl LogDirs {
         Ok(())
     }
 
+    pub fn schedule_deletion(&mut self, deletion: PendingDeletion, due_ms: i64) {
+        self.pending_deletions.push((due_ms, deletion));
+    }
+
     /// Schedules the removal of a directory if an earlier process has renamed it for deletion.
     pub fn resume_deletion(&mut self, path: &Path, now: Now) {
         self.pending_deletions.extend(PendingDeletion::resume(path).map(|pending| (now.mono_ms, pending)));

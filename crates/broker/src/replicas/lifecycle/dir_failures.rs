@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
+use protocol::{Offset, PartitionKey};
 use storage::checkpoint::{has_too_many_files, is_full};
-use storage::{DirKind, StorageError};
+use storage::{DirKind, StorageError, Swap};
 
 use super::{lifecycle_context, offline_logs};
 use crate::replicas::dirs::OfflineLog;
@@ -170,7 +170,9 @@ impl Replicas {
         match (key.and_then(|key| Some((key, self.table.get_mut(key)?))), kind) {
             (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir() == dir => {
                 let log = replica.partition.log_mut();
-                if log.forget_missing_segments() || log.explains_error(&error.error) {
+                // After a failed swap, the log's files are not missing but have another name.
+                let has_its_name = !log.swap().is_some_and(Swap::has_failed);
+                if has_its_name && (log.forget_missing_segments() || log.explains_error(&error.error)) {
                     self.check_damage(key, world);
                 } else if can_report_lost(world) || !is_served_elsewhere(key, world) {
                     self.take_offline(key, error, world);
@@ -183,7 +185,13 @@ impl Replicas {
                 tracing::error!(topic, partition, %error, "the copy in another log directory has failed");
                 self.futures.cancel_move(key, &mut lifecycle_context!(self), world);
             }
-            _ => tracing::error!(topic, partition, %error, "the files of a log that is not in use cannot be changed"),
+            _ => {
+                tracing::error!(topic, partition, %error, "the files of a log that is not in use cannot be changed");
+                // The log may have kept the partition's name. A new one in another directory would give a start two to choose from.
+                if kind == DirKind::Replica && state.is_some() && error.error.kind() != io::ErrorKind::NotFound {
+                    self.futures.prefer(&topic, partition, dir);
+                }
+            }
         }
         true
     }
@@ -192,7 +200,7 @@ impl Replicas {
         let Some(mut replica) = self.detach_replica(key) else { return };
         replica.partition.log_mut().cancel_cleaning();
         let log = replica.partition.log();
-        let offline = OfflineLog {
+        let mut offline = OfflineLog {
             dir: replica.dir(),
             path: log.dir().to_owned(),
             topic_id: Some(key.topic_id),
@@ -200,12 +208,18 @@ impl Replicas {
             log_start: log.start_checkpoint(),
             recovery_point: log.recovery_point(),
         };
+        let failed_swap = log.swap().filter(|swap| swap.has_failed());
+        if let Some(original) = failed_swap.and_then(Swap::original) {
+            offline.dir = self.dirs.index_of(original).unwrap_or(offline.dir);
+            (offline.path, offline.recovery_point) = (original.to_owned(), Offset::ZERO);
+        }
+        let cause = failed_swap.and_then(Swap::failure).map(|error| StorageError { path: log.dir().to_owned(), error });
         // If this fails, all recorded log ends are discarded.
         let _ = self.dirs[replica.dir()].note_offline_log(key);
         offline_logs::add_offline_log(
             (replica.partition.topic.clone(), key.partition),
             offline,
-            error,
+            cause.as_ref().unwrap_or(error),
             &mut self.dirs,
             &mut self.outcomes,
         );

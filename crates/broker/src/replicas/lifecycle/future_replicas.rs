@@ -14,7 +14,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset, PartitionKey};
-use storage::disposal::{self, Deletion};
+use storage::disposal::Deletion;
 use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
 use super::assignments::Assignments;
@@ -418,15 +418,14 @@ impl FutureReplicas {
     /// start if it finds both. A start that finds only the copy, in the directory that the image names, promotes it, as
     /// Kafka does.
     ///
-    /// `settle_move` must just have returned true. After a swap, the caller writes the checkpoints and then handles the
-    /// returned failures of the renames.
+    /// `settle_move` must just have returned true. After a swap, the caller writes the checkpoints.
     pub fn finish_move(
         &mut self,
         key: PartitionKey,
         purgatory: &mut Purgatory,
         cx: &mut LifecycleContext<'_>,
         world: &World<'_>,
-    ) -> Result<Vec<StorageError>, StorageError> {
+    ) -> Result<(), StorageError> {
         let id = random_uuid(cx.rng);
         let replica = cx.table.get_mut(key).expect("its move has just settled");
         let future = replica.future.take().expect("its move has just settled");
@@ -434,7 +433,6 @@ impl FutureReplicas {
         let FutureReplica { mut log, dir, .. } = *future;
         log.inherit_compaction(replica.partition.log());
         let to = cx.dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.partition));
-        let (mut failed, copy) = (Vec::new(), log.dir().to_owned());
         let mut old = match replica.partition.replace_log(log) {
             Ok(old) => old,
             Err(error) => {
@@ -445,22 +443,16 @@ impl FutureReplicas {
         };
         let from = old.dir().to_owned();
         old.cancel_writes();
-        // The original is deleted only once the copy is synced.
-        cx.dirs.backlog().order_if_synced(&copy, &from, disposal::stray_path(&from, id));
+        let deletion = replica.partition.log_mut().begin_swap(cx.dirs.backlog(), &from, &to, id);
         let due_ms = world.now.mono_ms.saturating_add(replica.topic_config().file_delete_delay_ms);
-        if let Err(error) = cx.dirs.delete_log(&from, Deletion::Duplicate, id, due_ms) {
-            // The replica is already safe in its new directory.
-            failed.push(StorageError { path: from.clone(), error });
-        }
-        cx.dirs.backlog().order(&from, &to);
-        failed.extend(replica.partition.log_mut().rename_to(&to).err());
+        cx.dirs.schedule_deletion(deletion, due_ms);
         replica.on_moved(dir);
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
         tracing::info!(%topic, partition = key.partition, from = %from.display(), to = %to.display(), end = end.0, "replica has moved to another log directory");
         // The records copied since the flush need another one.
         cx.upkeep.request_flush(key);
         purgatory.touch(key);
-        Ok(failed)
+        Ok(())
     }
 
     /// Copies more records unless the copy is complete, and returns when the move is due again.
@@ -591,7 +583,8 @@ pub(in crate::replicas) fn settle_move(
 ) -> bool {
     let Some(replica) = cx.table.get_mut(key) else { return false };
     // A flush of the original that completes after the swap must not count as a flush of the copy.
-    let is_ready = is_complete && !replica.is_flushing() && !replica.partition.log().has_queued_writes();
+    let original = replica.partition.log();
+    let is_ready = is_complete && !replica.is_flushing() && !original.has_queued_writes() && original.swap().is_none();
     let Some(future) = &mut replica.future else { return false };
     let has_directories = world.image.metadata_version().has_directories();
     if !future.is_announced && has_directories {
