@@ -56,7 +56,7 @@ usage: simulator --seed N [--print]    runs one seed and prints its digest and v
        simulator --damage-matrix       damages every kind of file in every way, and looks for each record afterwards
        simulator --damage-pairs        damages two replicas, and compares what clients see on each replica with a model
        simulator --quorum-faults       loses, restores and damages the metadata of one or two nodes
-       simulator --crash-points        crashes a broker after each file operation of rolls, truncations and the like
+       simulator --crash-points        crashes a broker at each file operation, or fails that operation, in rolls, truncations and the like
        simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds
        simulator --unclean N           mixes compaction with unclean elections, lag and damage, for N seeds
        simulator --tiered-damage N     damages the local segments and the remote copies of a tiered topic, for N seeds

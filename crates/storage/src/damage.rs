@@ -13,7 +13,7 @@ use crate::Log;
 use crate::disposal::SideFiles;
 use crate::log::StorageError;
 use crate::rebuild::PeerMarker;
-use crate::segment::file_name;
+use crate::segment::{SWAP, file_name};
 
 /// This file keeps the damage across restarts until the replica is complete again. Apache Kafka ignores it.
 pub(crate) const DAMAGE_FILE: &str = "zwirn-damage";
@@ -364,6 +364,10 @@ impl Log {
         let created = self.segments.range(..=self.first_unsealed()).map(|(_, segment)| segment);
         let missing: Vec<Offset> = created.filter(|s| is_gone(s.path())).map(|s| s.base_offset).collect();
         if missing.is_empty() || missing.last() == Some(&self.first_unsealed()) {
+            return false;
+        }
+        // The rename of a compacted segment has failed. Its records are in that file, and the next start gives it its name.
+        if missing.iter().any(|base| self.disk.exists(&self.dir.join(file_name(*base, "log") + SWAP))) {
             return false;
         }
         self.cancel_cleaning();

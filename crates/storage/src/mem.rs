@@ -48,6 +48,8 @@ struct Tree {
     faults: Vec<(PathBuf, Op, io::ErrorKind)>,
     /// After this many more writes and syncs, all of them fail with this error.
     writes_left: Option<(u64, io::ErrorKind)>,
+    /// Only the first of those fails.
+    fails_once: bool,
     /// The files below this path may hold this many bytes in total.
     capacity: Option<(PathBuf, u64)>,
     /// The machine's wall clock.
@@ -270,7 +272,14 @@ impl MemDisk {
 
     /// Lets this many more writes and syncs succeed, and fails all later ones.
     pub fn fail_after(&self, writes: u64, error: io::ErrorKind) {
-        self.tree().writes_left = Some((writes, error));
+        let mut tree = self.tree();
+        (tree.writes_left, tree.fails_once) = (Some((writes, error)), false);
+    }
+
+    /// Lets this many more writes and syncs succeed, and fails only the next one.
+    pub fn fail_once_after(&self, writes: u64, error: io::ErrorKind) {
+        let mut tree = self.tree();
+        (tree.writes_left, tree.fails_once) = (Some((writes, error)), true);
     }
 
     /// Returns the remainder of the count given to [`MemDisk::fail_after`].
@@ -354,10 +363,10 @@ impl MemDisk {
         if matches!(op, Op::Write | Op::Open) && !is_within(path, Path::new(MEMORY)) {
             tree.record_blocking("access to", path);
         }
-        if let (Op::Write | Op::Sync, Some((left, error))) = (op, &mut tree.writes_left) {
-            match left.checked_sub(1) {
-                Some(fewer) => *left = fewer,
-                None => return Err(io::Error::new(*error, format!("planted: {}", path.display()))),
+        if let (Op::Write | Op::Sync, Some((left, error))) = (op, tree.writes_left) {
+            tree.writes_left = (left > 0 || !tree.fails_once).then_some((left.saturating_sub(1), error));
+            if left == 0 {
+                return Err(io::Error::new(error, format!("planted: {}", path.display())));
             }
         }
         if op == Op::Open && tree.is_unreachable(path) {

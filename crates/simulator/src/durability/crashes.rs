@@ -2,13 +2,17 @@
 //!
 //! Broker 1's disk dies after its first write or sync, in the next case after its second, and so on. The broker then comes back
 //! as after a kill or a power failure. The topic has `flush.messages=1`, so no acknowledged record may be lost either way.
+//! In further cases only that one operation fails, and the broker goes on for as long as it can before it stops.
 
 use std::io::ErrorKind;
+use std::path::Path;
+
+use storage::Disk;
 
 use super::Cases;
 use super::damage::{Damage, damages_of, is_segment};
 use super::ledger::{RecordIds, describe, in_file, in_logs};
-use super::rig::{CONTROLLER, Rig, Stop, TOPIC};
+use super::rig::{CONTROLLER, LOG_DIRS, Rig, Stop, TOPIC};
 use super::workload::{Content, Workload};
 
 const VICTIM: i32 = 1;
@@ -29,6 +33,19 @@ enum Operation {
     Repair,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    DeadDisk,
+    OneError(ErrorKind),
+}
+
+const ENDINGS: [(Fault, Stop); 4] = [
+    (Fault::DeadDisk, Stop::Kill),
+    (Fault::DeadDisk, Stop::PowerLoss),
+    (Fault::OneError(ErrorKind::Other), Stop::PowerLoss),
+    (Fault::OneError(ErrorKind::StorageFull), Stop::Clean),
+];
+
 struct Scene {
     operation: Operation,
     rig: Rig,
@@ -42,11 +59,12 @@ pub fn run(cases: &mut Cases<'_>) {
     for operation in [Roll, Cleanup, Recreation, DirectoryMove, Shutdown, Truncation, Recovery, Repair] {
         for content in [Content::Plain, Content::Transactional] {
             let scene = Scene::new(operation, content);
-            let operations = scene.play(u64::MAX).2;
+            let operations = u64::MAX - scene.play(Fault::DeadDisk, u64::MAX).0.disk(VICTIM).operations_left();
             assert!(operations > 10, "{operation:?} has only {operations} file operations");
             for count in 0..=operations {
-                for stop in [Stop::Kill, Stop::PowerLoss] {
-                    cases(&format!("{operation:?} {content:?} {stop:?} after {count}:"), &|| scene.crash(count, stop));
+                for (fault, stop) in ENDINGS {
+                    let name = format!("{operation:?} {content:?} {fault:?} {stop:?} after {count}:");
+                    cases(&name, &|| scene.crash(fault, count, stop));
                 }
             }
         }
@@ -98,8 +116,8 @@ impl Scene {
         Scene { operation, rig: rig.fork(), workload, quarantined }
     }
 
-    /// Runs the operation on a disk that dies after so many file operations, and returns how many it used.
-    fn play(&self, count: u64) -> (Rig, Workload, u64) {
+    /// Runs the operation on a disk that has the fault after so many file operations.
+    fn play(&self, fault: Fault, count: u64) -> (Rig, Workload) {
         let (mut rig, mut workload) = (self.rig.fork(), self.workload.clone());
         let begins_with_start =
             matches!(self.operation, Operation::Truncation | Operation::Recovery | Operation::Repair);
@@ -107,7 +125,10 @@ impl Scene {
             rig.start_all();
             assert!(rig.until(10_000, Rig::is_healthy), "{}", describe(&rig));
         }
-        rig.disk(VICTIM).fail_after(count, ErrorKind::Other);
+        match fault {
+            Fault::DeadDisk => rig.disk(VICTIM).fail_after(count, ErrorKind::Other),
+            Fault::OneError(error) => rig.disk(VICTIM).fail_once_after(count, error),
+        }
         match self.operation {
             Operation::Roll => drop(workload.write(&mut rig, 6)),
             Operation::Cleanup => {
@@ -132,14 +153,19 @@ impl Scene {
             Operation::Truncation | Operation::Recovery | Operation::Repair => rig.start_all(),
         }
         rig.until(6_000, |rig| rig.disk(VICTIM).operations_left() == 0);
-        let used = count - rig.disk(VICTIM).operations_left();
-        (rig, workload, used)
+        (rig, workload)
     }
 
-    fn crash(&self, count: u64, stop: Stop) -> Result<(), String> {
-        let (mut rig, mut workload, _) = self.play(count);
+    fn crash(&self, fault: Fault, count: u64, stop: Stop) -> Result<(), String> {
+        let (mut rig, mut workload) = self.play(fault, count);
+        if fault != Fault::DeadDisk {
+            workload.write(&mut rig, 2);
+        }
         rig.stop(VICTIM, stop, count);
         rig.disk(VICTIM).heal();
+        if self.operation == Operation::DirectoryMove {
+            check_move(&rig, &workload)?;
+        }
         rig.start(VICTIM);
         if rig.partition(TOPIC).is_none() && self.operation == Operation::Recreation {
             rig.run(5_000);
@@ -154,4 +180,17 @@ impl Scene {
         rig.run(200);
         workload.ledger.check(&mut rig, &|id| self.quarantined.contains(&id))
     }
+}
+
+/// A start without one of the disks would serve the other's log, so each log with the partition's name must be complete.
+fn check_move(rig: &Rig, workload: &Workload) -> Result<(), String> {
+    let disk = rig.disk(VICTIM);
+    for dir in LOG_DIRS.iter().map(|dir| Path::new(dir).join(format!("{TOPIC}-0"))).filter(|dir| disk.exists(dir)) {
+        let segments = disk.paths().into_iter().filter(|path| path.starts_with(&dir) && is_segment(path));
+        let stored: RecordIds = segments.flat_map(|segment| in_file(&disk, &segment)).map(|(id, _)| id).collect();
+        if let Some((_, record)) = workload.ledger.records.iter().find(|(id, _)| !stored.contains(id)) {
+            return Err(format!("{} has the partition's name, but lacks offset {}", dir.display(), record.offset));
+        }
+    }
+    Ok(())
 }
