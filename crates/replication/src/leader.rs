@@ -279,7 +279,9 @@ impl Partition {
     pub fn low_watermark(&self, is_alive: impl Fn(NodeId) -> bool) -> Option<Offset> {
         let Role::Leader(leader) = &self.role else { return None };
         let others = leader.followers.iter().filter(|f| is_alive(f.id)).map(|f| f.log_start);
-        Some(others.fold(self.log.log_start_offset(), Offset::min))
+        // A deletion does not reach the log that a move replaces.
+        let own = self.log.original().map_or(self.log.log_start_offset(), |original| original.log_start);
+        Some(others.fold(own, Offset::min))
     }
 
     /// KIP-392: selects the most advanced follower that is near the consumer and has the offset.

@@ -55,7 +55,7 @@ mod writes;
 mod tests;
 
 pub use aborts::LocalMarkers;
-pub use backlog::{Backlog, Swap};
+pub use backlog::{Backlog, OriginalLog, Swap};
 pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, DamagedSegment, RewrittenGroup};
 pub use cold::{COPY_BYTES_MAX, ColdRead, LoadedRecords, ReadAnswer, ReadWork, RecordQuery};
 pub use config::{AgreedRetention, LogConfig, TimestampType};

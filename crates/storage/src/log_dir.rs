@@ -459,9 +459,11 @@ impl LogDir {
     /// Whether the directory itself can still be read and written, so that an error concerns one partition only.
     pub fn is_healthy(&self) -> bool {
         let probe = self.path.join(PROBE);
-        let is_readable = self.disk.open(&self.path.join(META_PROPERTIES), OpenMode::Read).is_ok();
+        let read = self.disk.open(&self.path.join(META_PROPERTIES), OpenMode::Read).map(drop);
         let written = self.disk.create_side_file(&probe).and_then(|_| self.disk.remove_side_file(&probe));
-        is_readable && written.err().is_none_or(|error| checkpoint::is_full(&error))
+        // A lack of space or of file descriptors is no fault of the disk.
+        let is_shortage = |error: io::Error| checkpoint::is_full(&error) || checkpoint::has_too_many_files(&error);
+        [read, written].into_iter().all(|result| result.err().is_none_or(is_shortage))
     }
 
     /// Records are missing, so the broker must not tell the controller that nothing was lost since its last epoch.

@@ -5,9 +5,10 @@ use std::path::Path;
 
 use protocol::wire::Uuid;
 
+use crate::backlog::CopiedLog;
 use crate::disposal::{self, PendingDeletion};
 use crate::log::StorageError;
-use crate::{Backlog, Log, Swap};
+use crate::{Backlog, Log, OriginalLog, Swap};
 
 impl Log {
     /// Takes over the state that a complete copy cannot derive from its batches: epochs without
@@ -43,10 +44,17 @@ impl Log {
 
     /// Retires the `original` and gives this copy the name `to`, in the background. A start prefers the original while it has
     /// its name, so the log acknowledges no new record until a flush has seen the swap succeed.
-    pub fn begin_swap(&mut self, backlog: &Backlog, original: &Path, to: &Path, unique: Uuid) -> PendingDeletion {
-        let unflushed = self.segments.values().filter(|s| self.segment_end(s.base_offset) > self.recovery_point);
-        let unsynced = unflushed.map(|segment| segment.path().to_owned()).collect();
-        let (swap, deletion) = disposal::swap_logs(backlog, unsynced, &self.dir, to, original, unique);
+    pub fn begin_swap(&mut self, backlog: &Backlog, original: &Log, to: &Path, unique: Uuid) -> PendingDeletion {
+        let unflushed = || self.segments.values().filter(|s| self.segment_end(s.base_offset) > self.recovery_point);
+        let copy = CopiedLog {
+            dir: self.dir.clone(),
+            new_dir: to.to_owned(),
+            open_segments: unflushed().filter_map(|segment| segment.opened().cloned()).collect(),
+            closed_segments: unflushed().filter(|s| s.opened().is_none()).map(|s| s.path().to_owned()).collect(),
+            has_new_files: self.dir_is_dirty,
+        };
+        let original = OriginalLog { dir: original.dir.clone(), log_start: original.log_start_offset() };
+        let (swap, deletion) = disposal::swap_logs(backlog, copy, original, unique);
         self.flushing.swap = Some(swap);
         self.on_renamed(to);
         deletion
@@ -55,6 +63,11 @@ impl Log {
     /// Returns the swap that is running or has failed.
     pub fn swap(&self) -> Option<&Swap> {
         self.flushing.swap.as_deref()
+    }
+
+    /// Returns the log that this one replaces, for as long as the next start might serve that one instead.
+    pub fn original(&self) -> Option<&OriginalLog> {
+        self.swap()?.original()
     }
 
     /// Durably renames the log's directory within its parent.

@@ -191,18 +191,40 @@ fn a_replica_goes_offline_if_its_original_cannot_be_renamed() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 1, &[("file.delete.delay.ms", "0")]);
-    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
+    ["deleted", "a"].iter().for_each(|value| _ = cluster.produce(1, topic, value));
+    assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::None, 1));
     let from = cluster.place(1, "t", 0).expect("it rests");
+    cluster.run(1_000);
     cluster.members[&1].disk.plant(format!("{from}/t-0"), Op::Write, std::io::ErrorKind::StorageFull);
     assert_eq!(cluster.alter_dir(1, "t", 0, other(&from)), ErrorCode::None);
-    cluster.run(2_000);
+    cluster.run(10_000);
     assert_ne!(cluster.produce(1, topic, "refused").0, ErrorCode::None);
     assert!(cluster.log_dirs(1).values().all(|dir| dir.0 == ErrorCode::None));
     assert_eq!(cluster.alter_dir(1, "t", 0, &from), ErrorCode::KafkaStorageError);
     cluster.restart_changed(&[1], |_, disk| disk.heal());
     cluster.run_until("the move ends", |c| c.place(1, "t", 0).as_deref() == Some(other(&from)));
-    assert_eq!(cluster.produce(1, topic, "b"), (ErrorCode::None, 1));
-    assert_eq!(cluster.values(1, topic), ["a", "b"]);
+    assert_eq!(cluster.produce(1, topic, "b"), (ErrorCode::None, 2));
+    assert_eq!((cluster.log_start(1), cluster.fetch(1, topic, 1).1), (1, vec!["a".to_owned(), "b".to_owned()]));
+}
+
+/// A crash would bring back the original with those records.
+#[test]
+fn a_deletion_is_not_confirmed_before_the_original_is_renamed() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    assert_eq!(cluster.produce(1, topic, "a").0, ErrorCode::None);
+    let from = cluster.place(1, "t", 0).expect("it rests");
+    cluster.hang_disk(1, &format!("{}/t-0", other(&from)));
+    assert_eq!(cluster.alter_dir(1, "t", 0, other(&from)), ErrorCode::None);
+    cluster.run(500);
+    cluster.hang_disk(1, &from);
+    cluster.hang_disk(1, other(&from));
+    cluster.release_first_job();
+    cluster.run_until("the replica has moved", |c| c.place(1, "t", 0).as_deref() == Some(other(&from)));
+    assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::RequestTimedOut, 0));
+    cluster.release_disks();
+    assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::None, 1));
 }
 
 #[test]

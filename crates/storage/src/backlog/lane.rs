@@ -67,6 +67,7 @@ impl Change {
                 path == dir || path.strip_prefix(dir).is_ok_and(|rest| which(&rest.to_string_lossy()))
             }
             Change::AwaitWrites { dir, .. } => is_related(dir),
+            Change::Swap(swap, step @ Step::RestoreOriginal) => is_related(swap.path(*step)),
             _ => self.rename().is_some_and(|(from, to)| is_related(from) || is_related(to)),
         }
     }

@@ -18,8 +18,8 @@ use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode, write_
 use crate::disposal::Permit;
 use lane::Change;
 pub(crate) use lane::Lane;
-pub use swap::Swap;
-pub(crate) use swap::SwapPaths;
+pub(crate) use swap::CopiedLog;
+pub use swap::{OriginalLog, Swap};
 
 pub struct Backlog {
     disk: DiskRef,
@@ -65,11 +65,6 @@ impl Backlog {
     /// names.
     pub fn finish(&self) -> io::Result<()> {
         self.lanes.iter().map(|lane| lane.finish()).fold(Ok(()), Result::and)
-    }
-
-    pub(crate) fn swap(&self, paths: SwapPaths, permit: Permit) -> Arc<Swap> {
-        let (source, target) = (self.lane(&paths.original).clone(), self.lane(&paths.copy).clone());
-        Swap::begin(paths, source, target, permit)
     }
 }
 
@@ -301,24 +296,30 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_stops_at_its_first_failure() {
+    fn a_swap_that_fails_leaves_the_original_with_its_name() {
         for (fault, names) in [
             (None, ["/d/retired/a", "/e/t-0/a"]),
             (Some(("/e/copy/a", Op::Sync)), ["/d/t-0/a", "/e/copy/a"]),
             (Some(("/d/t-0", Op::Write)), ["/d/t-0/a", "/e/copy/a"]),
-            (Some(("/d", Op::Sync)), ["/d/retired/a", "/e/copy/a"]),
-            (Some(("/e/copy", Op::Write)), ["/d/retired/a", "/e/copy/a"]),
+            (Some(("/d", Op::Sync)), ["/d/t-0/a", "/e/copy/a"]),
+            (Some(("/e/copy", Op::Write)), ["/d/t-0/a", "/e/copy/a"]),
         ] {
             let inner = MemDisk::new();
             let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into(), "/e".into()]);
             ["/d/t-0/a", "/e/copy/a"].into_iter().for_each(|path| file(&*backlog, path, b""));
             fault.into_iter().for_each(|(path, op)| inner.plant(path, op, io::ErrorKind::Other));
-            let [copy, replica, original, retired] = ["/e/copy", "/e/t-0", "/d/t-0", "/d/retired"].map(PathBuf::from);
-            let paths = SwapPaths { unsynced: vec![copy.join("a")], copy, replica, original, retired };
-            let swap = backlog.swap(paths, TEST_PERMIT);
+            let copy = CopiedLog {
+                dir: "/e/copy".into(),
+                new_dir: "/e/t-0".into(),
+                open_segments: Vec::new(),
+                closed_segments: vec!["/e/copy/a".into()],
+                has_new_files: true,
+            };
+            let original = OriginalLog { dir: "/d/t-0".into(), log_start: protocol::Offset::ZERO };
+            let swap = backlog.swap(copy, original, "/d/retired".into(), TEST_PERMIT);
             assert_eq!((swap.finish().is_ok(), backlog.finish().is_ok()), (fault.is_none(), fault.is_none()));
             assert_eq!(inner.paths(), names.map(PathBuf::from), "{fault:?}");
-            assert_eq!(swap.original().is_some(), names[0] == "/d/t-0/a");
+            assert_eq!(swap.original().is_some(), fault.is_some());
         }
     }
 

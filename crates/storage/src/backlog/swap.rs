@@ -1,12 +1,15 @@
-//! The three steps on disk that make a move's copy the replica. They run in the lanes of two log directories, and each
-//! runs only if the one before it has succeeded. The copy therefore never gets the partition's name while the original has it.
+//! The steps on disk that make a move's copy the replica. They run in the lanes of two log directories, and each
+//! runs only if the one before it has succeeded. After a failure the original keeps the partition's name, or gets it back.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use protocol::Offset;
+
 use super::lane::{Change, Lane, rename_error};
-use crate::disk::Disk;
+use crate::checkpoint::has_too_many_files;
+use crate::disk::{Disk, FileRef};
 use crate::disposal::Permit;
 use crate::log::StorageError;
 
@@ -15,85 +18,101 @@ pub(super) enum Step {
     SyncCopy,
     RetireOriginal,
     PromoteCopy,
+    /// This step does nothing after a success. The original's removal is queued behind it.
+    RestoreOriginal,
 }
 
-pub(crate) struct SwapPaths {
-    /// The segments of the copy that are not synced yet.
-    pub unsynced: Vec<PathBuf>,
-    pub copy: PathBuf,
-    /// The copy's new name.
-    pub replica: PathBuf,
-    pub original: PathBuf,
-    /// The original's new name.
-    pub retired: PathBuf,
+/// The log that a move replaces.
+pub struct OriginalLog {
+    pub dir: PathBuf,
+    pub log_start: Offset,
+}
+
+/// The copy, and what has to be synced before it is the only one. Open files need no free file descriptor.
+pub(crate) struct CopiedLog {
+    pub dir: PathBuf,
+    pub new_dir: PathBuf,
+    pub open_segments: Vec<FileRef>,
+    pub closed_segments: Vec<PathBuf>,
+    pub has_new_files: bool,
 }
 
 #[derive(Default)]
 struct Progress {
     last_done: Option<Step>,
     is_original_renamed: bool,
+    /// A rename could not be synced for lack of file descriptors.
+    needs_sync: bool,
     failure: Option<String>,
 }
 
 pub struct Swap {
-    paths: SwapPaths,
+    copy: CopiedLog,
+    original: OriginalLog,
+    /// The original's new name.
+    retired: PathBuf,
     source: Arc<Lane>,
     target: Arc<Lane>,
     permit: Permit,
     progress: Mutex<Progress>,
 }
 
-impl Swap {
-    pub(super) fn begin(paths: SwapPaths, source: Arc<Lane>, target: Arc<Lane>, permit: Permit) -> Arc<Swap> {
-        let swap = Arc::new(Swap { paths, source, target, permit, progress: Mutex::default() });
+impl super::Backlog {
+    pub(crate) fn swap(&self, copy: CopiedLog, original: OriginalLog, retired: PathBuf, permit: Permit) -> Arc<Swap> {
+        let (source, target) = (self.lane(&original.dir).clone(), self.lane(&copy.dir).clone());
+        let swap = Arc::new(Swap { copy, original, retired, source, target, permit, progress: Mutex::default() });
         // A step waits only for one that was queued before it, so two swaps in opposite directions cannot deadlock.
-        for step in [Step::SyncCopy, Step::RetireOriginal, Step::PromoteCopy] {
+        for step in [Step::SyncCopy, Step::RetireOriginal, Step::PromoteCopy, Step::RestoreOriginal] {
             swap.lane(step).put(Change::Swap(swap.clone(), step));
         }
         swap
     }
+}
 
+impl Swap {
     pub fn has_failed(&self) -> bool {
         self.progress().failure.is_some()
     }
 
-    /// Returns the original's directory while it has the partition's name. The next start would serve it.
-    pub fn original(&self) -> Option<&Path> {
-        (!self.progress().is_original_renamed).then_some(&self.paths.original)
+    /// Returns the original for as long as the next start might serve it.
+    pub fn original(&self) -> Option<&OriginalLog> {
+        let progress = self.progress();
+        (progress.last_done != Some(Step::PromoteCopy) || progress.needs_sync).then_some(&self.original)
     }
 
     /// Returns a path on the disk that the swap waits for.
     pub fn awaited_path(&self) -> &Path {
-        if self.progress().last_done == Some(Step::SyncCopy) { &self.paths.original } else { &self.paths.copy }
+        if self.progress().last_done == Some(Step::SyncCopy) { &self.original.dir } else { &self.copy.dir }
     }
 
-    /// Runs the steps that are left, and returns whether all have succeeded.
+    /// Runs the steps that are left. It can be repeated if it has failed for lack of file descriptors.
     pub(crate) fn finish(&self) -> io::Result<()> {
         self.await_step(Step::PromoteCopy);
-        self.failure().map_or(Ok(()), Err)
+        self.failure().map_or(Ok(()), Err)?;
+        if self.progress().needs_sync {
+            sync_parent(self.source.disk(), &self.retired)?;
+            sync_parent(self.target.disk(), &self.copy.new_dir)?;
+            self.progress().needs_sync = false;
+        }
+        Ok(())
     }
 
-    /// The error names the cause and the directory that has the records.
     pub fn failure(&self) -> Option<io::Error> {
-        let cause = self.progress().failure.clone()?;
-        let (copy, replica) = (self.paths.copy.display(), self.paths.replica.display());
-        let records = match self.original() {
-            Some(original) => format!("{} has all acknowledged records", original.display()),
-            None => format!("{copy} has all acknowledged records and must be renamed to {replica}"),
-        };
-        let message = format!("the move to this log directory has failed ({cause}); {records}");
+        let (cause, original) = (self.progress().failure.clone()?, self.original.dir.display());
+        let message = format!("the move from {original}, which has all acknowledged records, has failed: {cause}");
         Some(io::Error::new(io::ErrorKind::InvalidData, message))
     }
 
     pub(super) fn path(&self, step: Step) -> &Path {
-        if step == Step::RetireOriginal { &self.paths.original } else { &self.paths.copy }
+        if step.is_on_source() { &self.original.dir } else { &self.copy.dir }
     }
 
+    /// Returns the rename that the step makes if all goes well.
     pub(super) fn rename(&self, step: Step) -> Option<(&Path, &Path)> {
         match step {
-            Step::SyncCopy => None,
-            Step::RetireOriginal => Some((&self.paths.original, &self.paths.retired)),
-            Step::PromoteCopy => Some((&self.paths.copy, &self.paths.replica)),
+            Step::RetireOriginal => Some((&self.original.dir, &self.retired)),
+            Step::PromoteCopy => Some((&self.copy.dir, &self.copy.new_dir)),
+            Step::SyncCopy | Step::RestoreOriginal => None,
         }
     }
 
@@ -103,6 +122,7 @@ impl Swap {
             Step::SyncCopy => {}
             Step::RetireOriginal => self.await_step(Step::SyncCopy),
             Step::PromoteCopy => self.await_step(Step::RetireOriginal),
+            Step::RestoreOriginal => return self.restore_original(),
         }
         if self.has_failed() {
             return;
@@ -112,6 +132,7 @@ impl Swap {
             Ok(()) => self.progress().last_done = Some(step),
             Err(error) => {
                 let error = StorageError { path: self.path(step).to_owned(), error };
+                tracing::error!(original = %self.original.dir.display(), %error, "the move to another log directory has failed, and the original has all acknowledged records");
                 self.progress().failure = Some(error.to_string());
                 lane.note_failure(Err(error.into()));
             }
@@ -119,17 +140,36 @@ impl Swap {
     }
 
     fn execute(&self, step: Step, disk: &dyn Disk) -> io::Result<()> {
-        if let Some((from, to)) = self.rename(step) {
-            disk.rename(from, to, self.permit).map_err(rename_error)?;
-            self.progress().is_original_renamed = true;
-            return disk.sync_dir(to.parent().unwrap_or(Path::new("/")));
+        let Some((from, to)) = self.rename(step) else { return self.sync_copy(disk) };
+        disk.rename(from, to, self.permit).map_err(rename_error)?;
+        self.progress().is_original_renamed = true;
+        match sync_parent(disk, to) {
+            Err(error) if has_too_many_files(&error) => self.progress().needs_sync = true,
+            synced => synced?,
         }
-        if disk.exists(&self.paths.replica) {
-            let message = format!("{} is in the way", self.paths.replica.display());
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        Ok(())
+    }
+
+    fn sync_copy(&self, disk: &dyn Disk) -> io::Result<()> {
+        let CopiedLog { dir, new_dir, open_segments, closed_segments, has_new_files } = &self.copy;
+        if disk.exists(new_dir) {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is in the way", new_dir.display())));
         }
-        self.paths.unsynced.iter().try_for_each(|segment| disk.sync_file_later(segment))?;
-        disk.sync_dir(&self.paths.copy)
+        open_segments.iter().try_for_each(|file| file.sync())?;
+        closed_segments.iter().try_for_each(|segment| disk.sync_file_later(segment))?;
+        if *has_new_files { disk.sync_dir(dir) } else { Ok(()) }
+    }
+
+    fn restore_original(&self) {
+        self.await_step(Step::PromoteCopy);
+        if !self.has_failed() || !self.progress().is_original_renamed {
+            return;
+        }
+        let (disk, dir) = (self.source.disk(), &self.original.dir);
+        if let Err(error) = disk.rename(&self.retired, dir, self.permit).and_then(|()| sync_parent(disk, dir)) {
+            let (copy, new_name) = (self.copy.dir.display(), self.copy.new_dir.display());
+            tracing::error!(original = %dir.display(), %error, %copy, %new_name, "the original cannot get its name back; the copy is complete, so rename it before you restart this node");
+        }
     }
 
     fn await_step(&self, step: Step) {
@@ -139,10 +179,20 @@ impl Swap {
     }
 
     fn lane(&self, step: Step) -> &Lane {
-        if step == Step::RetireOriginal { &self.source } else { &self.target }
+        if step.is_on_source() { &self.source } else { &self.target }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().expect("not poisoned")
     }
+}
+
+impl Step {
+    fn is_on_source(self) -> bool {
+        matches!(self, Step::RetireOriginal | Step::RestoreOriginal)
+    }
+}
+
+fn sync_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    disk.sync_dir(dir.parent().unwrap_or(Path::new("/")))
 }

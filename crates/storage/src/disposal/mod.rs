@@ -24,7 +24,7 @@ use std::sync::Arc;
 use protocol::Offset;
 use protocol::wire::Uuid;
 
-use crate::backlog::{Backlog, Swap, SwapPaths};
+use crate::backlog::{Backlog, CopiedLog, OriginalLog, Swap};
 use crate::disk::{Disk, DiskFile, unless_missing};
 use crate::log_dir::{DirKind, hex, parse_partition_dir};
 use crate::quarantine::Entry;
@@ -180,20 +180,16 @@ pub(crate) fn restore_log(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result
     disk.sync_dir(to.parent().unwrap_or(Path::new("/")))
 }
 
-/// Renames a moved replica's `original` to `-delete` in the background, and then its `copy` to `replica`.
+/// Renames a moved replica's `original` to `-delete` in the background, and then gives its `copy` the partition's name.
 pub(crate) fn swap_logs(
     backlog: &Backlog,
-    unsynced: Vec<PathBuf>,
-    copy: &Path,
-    replica: &Path,
-    original: &Path,
+    copy: CopiedLog,
+    original: OriginalLog,
     unique: Uuid,
 ) -> (Arc<Swap>, PendingDeletion) {
-    tracing::debug!(dir = %original.display(), reason = ?Deletion::Duplicate, "deleting a log");
-    let retired = retired_path(original, "delete", unique);
-    let deletion = PendingDeletion { path: retired.clone(), is_dir: true };
-    let paths = SwapPaths { unsynced, copy: copy.into(), replica: replica.into(), original: original.into(), retired };
-    (backlog.swap(paths, PERMIT), deletion)
+    tracing::debug!(dir = %original.dir.display(), reason = ?Deletion::Duplicate, "deleting a log");
+    let path = retired_path(&original.dir, "delete", unique);
+    (backlog.swap(copy, original, path.clone(), PERMIT), PendingDeletion { path, is_dir: true })
 }
 
 fn retire(disk: &dyn Disk, dir: &Path, suffix: &str, unique: Uuid) -> io::Result<PathBuf> {

@@ -156,6 +156,19 @@ impl LogDirs {
         &self.offline_logs
     }
 
+    /// Describes the log that the replica's move replaces, for as long as the next start might serve that one.
+    pub(in crate::replicas) fn original_of(&self, replica: &Replica) -> Option<OfflineLog> {
+        let original = replica.partition.log().original()?;
+        Some(OfflineLog {
+            dir: self.index_of(&original.dir)?,
+            path: original.dir.clone(),
+            topic_id: Some(replica.partition.key.topic_id),
+            is_future: false,
+            log_start: Some(original.log_start),
+            recovery_point: Offset::ZERO,
+        })
+    }
+
     pub fn add_offline_log(&mut self, name: LogName, log: OfflineLog) {
         self.offline_logs.insert(name, log);
     }

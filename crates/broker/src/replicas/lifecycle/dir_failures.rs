@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::{fmt, io};
 
 use chronicle::EventKind;
-use protocol::{Offset, PartitionKey};
+use protocol::PartitionKey;
 use storage::checkpoint::{has_too_many_files, is_full};
 use storage::{DirKind, StorageError, Swap};
 
@@ -58,7 +58,11 @@ impl Replicas {
         self.outcomes.push(Outcome::Event(EventKind::DirectoryFailed { dir, error: why.to_string() }));
         self.dirs.set_failed(index);
         for key in &lost {
-            self.detach_replica(*key);
+            if let Some(replica) = self.detach_replica(*key)
+                && let Some(original) = self.dirs.original_of(&replica)
+            {
+                self.dirs.add_offline_log((replica.partition.topic.clone(), key.partition), original);
+            }
             self.table.set_offline(*key);
         }
         self.futures.drop_moves_into(index, &mut self.table, &self.dirs, &mut self.assignments);
@@ -200,20 +204,15 @@ impl Replicas {
         let Some(mut replica) = self.detach_replica(key) else { return };
         replica.partition.log_mut().cancel_cleaning();
         let log = replica.partition.log();
-        let mut offline = OfflineLog {
+        let offline = self.dirs.original_of(&replica).unwrap_or_else(|| OfflineLog {
             dir: replica.dir(),
             path: log.dir().to_owned(),
             topic_id: Some(key.topic_id),
             is_future: false,
             log_start: log.start_checkpoint(),
             recovery_point: log.recovery_point(),
-        };
-        let failed_swap = log.swap().filter(|swap| swap.has_failed());
-        if let Some(original) = failed_swap.and_then(Swap::original) {
-            offline.dir = self.dirs.index_of(original).unwrap_or(offline.dir);
-            (offline.path, offline.recovery_point) = (original.to_owned(), Offset::ZERO);
-        }
-        let cause = failed_swap.and_then(Swap::failure).map(|error| StorageError { path: log.dir().to_owned(), error });
+        });
+        let cause = log.swap().and_then(Swap::failure).map(|error| StorageError { path: log.dir().to_owned(), error });
         // If this fails, all recorded log ends are discarded.
         let _ = self.dirs[replica.dir()].note_offline_log(key);
         offline_logs::add_offline_log(

@@ -443,7 +443,7 @@ impl FutureReplicas {
         };
         let from = old.dir().to_owned();
         old.cancel_writes();
-        let deletion = replica.partition.log_mut().begin_swap(cx.dirs.backlog(), &from, &to, id);
+        let deletion = replica.partition.log_mut().begin_swap(cx.dirs.backlog(), &old, &to, id);
         let due_ms = world.now.mono_ms.saturating_add(replica.topic_config().file_delete_delay_ms);
         cx.dirs.schedule_deletion(deletion, due_ms);
         replica.on_moved(dir);

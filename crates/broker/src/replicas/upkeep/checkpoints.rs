@@ -10,8 +10,9 @@ use protocol::time::Now;
 use storage::checkpoint::OffsetLines;
 use storage::{Checkpoints, Log};
 
+use crate::replicas::dirs::OfflineLog;
 use crate::replicas::periodic::Periodic;
-use crate::replicas::{LogDirs, ReplicaTable, UnclaimedLogs};
+use crate::replicas::{LogDirs, Replica, ReplicaTable, UnclaimedLogs};
 
 /// DIFFERS: Kafka checkpoints recovery points and log start offsets every
 /// `log.flush.offset.checkpoint.interval.ms` and `log.flush.start.offset.checkpoint.interval.ms`, by default
@@ -128,13 +129,29 @@ impl OffsetSources<'_> {
     /// because no log is claimed before the metadata is replayed.
     fn for_each_log(&self, index: usize, mut add: impl FnMut((&str, i32), &Log, Offset)) {
         for (key, replica) in self.table.iter() {
-            if let Some(log) = replica.log_in(index) {
+            if let Some(log) = replica.log_in(index).filter(|_| self.original_in(index, &replica).is_none()) {
                 add((&replica.partition.topic, key.partition), log, replica.partition.high_watermark());
             }
         }
         for ((topic, partition), found) in self.unclaimed.iter().filter(|(_, found)| found.dir == index) {
             add((topic, *partition), &found.log, found.high_watermark);
         }
+    }
+
+    /// Passes on the logs of a directory that are not open.
+    fn for_each_closed_log(&self, index: usize, mut add: impl FnMut((&str, i32), &OfflineLog)) {
+        for ((topic, partition), log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
+            add((topic, *partition), log);
+        }
+        for (key, replica) in self.table.iter() {
+            if let Some(original) = self.original_in(index, &replica) {
+                add((&replica.partition.topic, key.partition), &original);
+            }
+        }
+    }
+
+    fn original_in(&self, index: usize, replica: &Replica) -> Option<OfflineLog> {
+        self.dirs.original_of(replica).filter(|original| original.dir == index)
     }
 
     pub fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> Offset) -> Vec<(PathBuf, Vec<u8>)> {
@@ -146,10 +163,10 @@ impl OffsetSources<'_> {
             log.epochs_checksum().into_iter().for_each(|checksum| out.epochs_checksums.push(name, Offset(checksum)));
             log.start_checkpoint().into_iter().for_each(|offset| out.log_starts.push(name, offset));
         });
-        for ((topic, partition), log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
-            out.recovery_points.push((topic, *partition), log.recovery_point.max(Offset::ZERO));
-            log.log_start.into_iter().for_each(|offset| out.log_starts.push((topic, *partition), offset));
-        }
+        self.for_each_closed_log(index, |name, log| {
+            out.recovery_points.push(name, log.recovery_point.max(Offset::ZERO));
+            log.log_start.into_iter().for_each(|offset| out.log_starts.push(name, offset));
+        });
         self.dirs[index].checkpoints(&out)
     }
 
@@ -161,9 +178,7 @@ impl OffsetSources<'_> {
             (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), start, epochs)
                 .hash(&mut hasher);
         });
-        for (name, log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
-            (name, log.recovery_point, log.log_start).hash(&mut hasher);
-        }
+        self.for_each_closed_log(index, |name, log| (name, log.recovery_point, log.log_start).hash(&mut hasher));
         hasher.finish()
     }
 }
