@@ -102,6 +102,11 @@ pub trait Disk: Send + Sync {
         unless_missing(self.rename(from, to, permit))
     }
 
+    /// Renames files of one directory in this order, and stops at the first failure.
+    fn rename_all_later(&self, renames: Vec<(PathBuf, PathBuf)>, permit: Permit) -> io::Result<()> {
+        renames.iter().try_for_each(|(from, to)| self.rename_later(from, to, permit))
+    }
+
     /// Replaces a file in an existing directory. The old contents stay if the disk is full, and may
     /// stay after a crash, so use this only for files that recovery validates.
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {

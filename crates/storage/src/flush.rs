@@ -44,7 +44,7 @@ pub struct FlushWork {
     /// Further files to sync, if they exist.
     pub(crate) names: Vec<PathBuf>,
     /// A file to rename once its content is synced.
-    pub(crate) rename: Option<(PathBuf, PathBuf)>,
+    pub(crate) rename: Option<Box<(PathBuf, PathBuf)>>,
     /// Directories that got new entries.
     pub(crate) dirs: Vec<PathBuf>,
     /// A truncation whose bytes are to be copied to the quarantine.
@@ -102,7 +102,13 @@ impl FlushWork {
     /// Work that syncs a temporary file and durably renames it to its final name.
     pub fn publish(disk: DiskRef, file: FileRef, from: PathBuf, to: PathBuf) -> Self {
         let dirs = to.parent().map(Path::to_owned).into_iter().collect();
-        Self { path: to.clone(), files: vec![file], rename: Some((from, to)), dirs, ..Self::replace(disk, Vec::new()) }
+        Self {
+            path: to.clone(),
+            files: vec![file],
+            rename: Some(Box::new((from, to))),
+            dirs,
+            ..Self::replace(disk, Vec::new())
+        }
     }
 
     pub(crate) fn of_backlog(disk: DiskRef, lane: Arc<Lane>) -> Self {
@@ -144,7 +150,7 @@ impl FlushWork {
             unless_missing(self.disk.open(name, OpenMode::Read).and_then(|file| file.sync().map_err(sync_failed)))?;
         }
         if let Some((from, to)) =
-            self.rename.as_ref().filter(|(from, to)| self.disk.exists(from) || !self.disk.exists(to))
+            self.rename.as_deref().filter(|(from, to)| self.disk.exists(from) || !self.disk.exists(to))
         {
             self.disk.rename_side_file(from, to)?;
         }

@@ -87,6 +87,6 @@ impl Log {
         }
         self.pending_deletions.iter_mut().for_each(|(_, pending)| pending.moved_to(to));
         // The next flush waits for the new name.
-        self.dir_is_dirty = true;
+        (self.dir_is_dirty, self.is_parent_synced) = (true, false);
     }
 }

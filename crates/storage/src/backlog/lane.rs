@@ -1,6 +1,6 @@
 //! The pending changes of one log directory, in order.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,13 +124,13 @@ impl Change {
         }
     }
 
-    /// Whether this change must be dropped after `failed`. The original segments of a compaction
-    /// must stay if their replacement could not be renamed. The logs in `root` are independent of each other.
-    fn depends_on(&self, failed: &Change, root: &Path) -> bool {
-        matches!(failed, Change::Rename { .. })
-            && matches!(self, Change::Rename { .. } | Change::RemoveFile(..))
-            && self.path().parent() == failed.path().parent()
-            && self.path().parent() != Some(root)
+    /// Returns the directory in which the change renames or removes a file.
+    fn edited_dir(&self) -> Option<&Path> {
+        self.path().parent().filter(|_| matches!(self, Change::Rename { .. } | Change::RemoveFile(..)))
+    }
+
+    fn replaces_segment(&self) -> bool {
+        self.rename().is_some_and(|(_, to)| to.extension().is_some_and(|suffix| suffix == "log"))
     }
 }
 
@@ -149,14 +149,37 @@ struct State {
     running: Option<Arc<Change>>,
     /// The number of changes that have begun.
     started: u64,
-    /// The first unreported failure. It happened in a caller that was running the queue for an
-    /// unrelated path.
-    failure: Option<io::Error>,
+    /// The failures that the node has yet to hear of: every failed rename, and otherwise only the first.
+    failures: VecDeque<io::Error>,
+    /// The logs in which a segment could not be replaced, so its file is not the one that the log describes. Nothing is read,
+    /// renamed, replaced or removed there, and the next start finishes or undoes the replacement.
+    inconsistent_logs: BTreeSet<PathBuf>,
 }
 
 impl State {
     fn is_busy(&self) -> bool {
-        !self.waiting.is_empty() || self.running.is_some() || self.failure.is_some()
+        !self.waiting.is_empty() || self.running.is_some() || !self.failures.is_empty()
+    }
+
+    fn is_in_inconsistent_log(&self, path: &Path) -> bool {
+        !self.inconsistent_logs.is_empty() && path.parent().is_some_and(|dir| self.inconsistent_logs.contains(dir))
+    }
+
+    fn check_readable(&self, path: &Path) -> io::Result<()> {
+        match self.is_in_inconsistent_log(path) {
+            true => Err(io::Error::new(io::ErrorKind::InvalidData, "a segment of this log could not be renamed")),
+            false => Ok(()),
+        }
+    }
+
+    /// Drops the later renames and removals in the same log. The original segments of a compaction must stay if their
+    /// replacement could not be renamed.
+    fn drop_changes_after(&mut self, failed: &Change, dir: &Path) {
+        let is_dropped = |later: &Change| later.edited_dir() == Some(dir);
+        if failed.replaces_segment() || self.waiting.iter().any(|later| is_dropped(later) && later.replaces_segment()) {
+            self.inconsistent_logs.insert(dir.to_owned());
+        }
+        self.waiting.retain(|later| !is_dropped(later));
     }
 }
 
@@ -194,7 +217,7 @@ impl Lane {
     pub fn has_work(&self) -> bool {
         self.has_changes.load(Ordering::Acquire) && {
             let state = self.state();
-            !state.waiting.is_empty() || state.failure.is_some()
+            !state.waiting.is_empty() || !state.failures.is_empty()
         }
     }
 
@@ -230,22 +253,31 @@ impl Lane {
         for _ in 0..CHANGES_PER_RUN {
             match self.run_next(self.state()) {
                 None => break,
-                Some((_, done)) => self.note_failure(done),
+                Some((change, Err(error))) => self.note_failure_of(&change, error),
+                Some((_, Ok(()))) => {}
             }
         }
         let mut state = self.state();
-        let failure = state.failure.take();
+        let failure = state.failures.pop_front();
         self.is_claimed.store(false, Ordering::Release);
         self.has_changes.store(state.is_busy(), Ordering::Release);
         failure.map_or(Ok(()), Err)
     }
 
-    /// Stores a failure for the next run to report.
-    pub(super) fn note_failure(&self, done: io::Result<()>) {
-        let Err(error) = done else { return };
+    /// Stores a failure for a run to report, unless another one is waiting.
+    pub(super) fn note_failure(&self, error: io::Error) {
         let mut state = self.state();
-        state.failure.get_or_insert(error);
+        if state.failures.is_empty() {
+            state.failures.push_back(error);
+        }
         self.has_changes.store(true, Ordering::Release);
+    }
+
+    fn note_failure_of(&self, change: &Change, error: io::Error) {
+        // `run_next` has stored that of a rename.
+        if change.rename().is_none() {
+            self.note_failure(error);
+        }
     }
 
     /// Waits for the running change if there is one, and otherwise executes the next.
@@ -255,25 +287,45 @@ impl Lane {
             return Some((running, Ok(())));
         }
         let change = Arc::new(next_change(&mut state.waiting)?);
+        let is_edit = change.edited_dir().is_some() || matches!(*change, Change::Replace { .. });
+        if is_edit && state.is_in_inconsistent_log(change.path()) {
+            self.has_changes.store(state.is_busy(), Ordering::Release);
+            return Some((change, Ok(())));
+        }
         state.running = Some(change.clone());
         state.started += 1;
         drop(state);
         let result = change.execute(&*self.disk);
+        let failed = |error| io::Error::from(StorageError { path: change.path().to_owned(), error });
         let mut state = self.state();
         state.running = None;
-        if result.is_err() {
-            state.waiting.retain(|later| !later.depends_on(&change, &self.root));
+        match (&result, &*change) {
+            (Err(error), Change::Rename { from, .. }) => {
+                // The log already uses the new name, so the node must hear of this whichever caller ran the change.
+                state.failures.push_back(failed(io::Error::new(error.kind(), error.to_string())));
+                // The logs in the root are independent of each other.
+                if let Some(dir) = from.parent().filter(|dir| *dir != self.root) {
+                    state.drop_changes_after(&change, dir);
+                }
+            }
+            (Ok(()), Change::Rename { from, .. }) => drop(state.inconsistent_logs.remove(from)),
+            _ => {}
         }
         self.has_changes.store(state.is_busy(), Ordering::Release);
         drop(state);
         self.done.notify_all();
-        let result = result.map_err(|error| StorageError { path: change.path().to_owned(), error }.into());
+        let result = result.map_err(failed);
         Some((change, result))
     }
 
     pub(super) fn put(&self, change: Change) {
+        self.put_all([change]);
+    }
+
+    /// No change begins before all are queued, so a failure can drop the later ones.
+    pub(super) fn put_all(&self, changes: impl IntoIterator<Item = Change>) {
         let mut state = self.state();
-        state.waiting.push_back(change);
+        state.waiting.extend(changes);
         self.has_changes.store(true, Ordering::Release);
     }
 
@@ -282,6 +334,7 @@ impl Lane {
     pub fn with_current_name<T>(&self, path: &Path, operation: impl Fn(&Path) -> io::Result<T>) -> io::Result<T> {
         if self.has_changes.load(Ordering::Acquire) {
             let state = self.state();
+            state.check_readable(path)?;
             let (name, started) = (current_name(&state, path), state.started);
             drop(state);
             // A change that has begun meanwhile may have given the name to another file.
@@ -292,6 +345,7 @@ impl Lane {
             }
         }
         self.settle(path)?;
+        self.state().check_readable(path)?;
         operation(path)
     }
 
@@ -314,8 +368,8 @@ impl Lane {
             match self.run_next(state) {
                 Some((change, done)) if is_due(&change) => done?,
                 // The failed change may be on another disk, so it must not fail this caller.
-                Some((_, done)) => self.note_failure(done),
-                None => {}
+                Some((change, Err(error))) => self.note_failure_of(&change, error),
+                _ => {}
             }
         }
         Ok(())

@@ -182,6 +182,13 @@ impl Disk for Backlog {
         Ok(())
     }
 
+    fn rename_all_later(&self, renames: Vec<(PathBuf, PathBuf)>, permit: Permit) -> io::Result<()> {
+        if let Some(lane) = renames.first().map(|(from, _)| self.lane(from)) {
+            lane.put_all(renames.into_iter().map(|(from, to)| Change::Rename { from, to, permit }));
+        }
+        Ok(())
+    }
+
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         self.put(Change::Replace { path: path.to_owned(), bytes });
         Ok(())
@@ -333,6 +340,27 @@ mod tests {
         }
         inner.plant("/d/t-0", Op::Write, io::ErrorKind::PermissionDenied);
         assert!(backlog.finish().is_err() && inner.exists(Path::new("/d/u-0-delete/a")));
+    }
+
+    #[test]
+    fn a_log_whose_segment_cannot_be_replaced_is_neither_read_nor_changed() {
+        let inner = MemDisk::new();
+        let backlog = Backlog::new(Arc::new(inner.clone()), &["/d".into()]);
+        ["/d/t-0/0.log", "/d/t-0/0.cleaned"].into_iter().for_each(|path| inner.put(path, b""));
+        let before = inner.paths();
+        let renames = [("0.cleaned", "0.swap"), ("0.log", "0.deleted"), ("0.swap", "0.log")];
+        let renames = renames.map(|(from, to)| (Path::new("/d/t-0").join(from), Path::new("/d/t-0").join(to)));
+        backlog.rename_all_later(renames.to_vec(), TEST_PERMIT).expect("queued");
+        inner.plant("/d/t-0/0.cleaned", Op::Write, io::ErrorKind::StorageFull);
+        assert!(backlog.sync_dir(Path::new("/d/t-0")).is_err());
+        assert!(backlog.read(Path::new("/d/t-0/0.log")).is_err());
+        backlog.remove_file_later(Path::new("/d/t-0/0.log"), TEST_PERMIT).expect("queued");
+        assert!(backlog.work().expect("a failure").run().is_err(), "the node hears of it although a caller has");
+        assert_eq!(inner.paths(), before);
+        backlog.rename_later(Path::new("/d/t-0"), Path::new("/d/t-0-delete"), TEST_PERMIT).expect("queued");
+        backlog.finish().expect("a healthy disk");
+        inner.put("/d/t-0/0.log", b"new");
+        assert_eq!(backlog.read(Path::new("/d/t-0/0.log")).expect("another log has the name"), b"new");
     }
 
     #[test]

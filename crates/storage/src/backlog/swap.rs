@@ -41,7 +41,7 @@ pub(crate) struct CopiedLog {
 struct Progress {
     last_done: Option<Step>,
     is_original_renamed: bool,
-    /// A rename could not be synced for lack of file descriptors.
+    /// The original's rename could not be synced for lack of file descriptors.
     needs_sync: bool,
     failure: Option<String>,
 }
@@ -91,7 +91,6 @@ impl Swap {
         self.failure().map_or(Ok(()), Err)?;
         if self.progress().needs_sync {
             sync_parent(self.source.disk(), &self.retired)?;
-            sync_parent(self.target.disk(), &self.copy.new_dir)?;
             self.progress().needs_sync = false;
         }
         Ok(())
@@ -134,7 +133,7 @@ impl Swap {
                 let error = StorageError { path: self.path(step).to_owned(), error };
                 tracing::error!(original = %self.original.dir.display(), %error, "the move to another log directory has failed, and the original has all acknowledged records");
                 self.progress().failure = Some(error.to_string());
-                lane.note_failure(Err(error.into()));
+                lane.note_failure(error.into());
             }
         }
     }
@@ -142,6 +141,10 @@ impl Swap {
     fn execute(&self, step: Step, disk: &dyn Disk) -> io::Result<()> {
         let Some((from, to)) = self.rename(step) else { return self.sync_copy(disk) };
         disk.rename(from, to, self.permit).map_err(rename_error)?;
+        // The log's flush syncs the copy's new name. If that fails, the directory has failed after the move.
+        if step == Step::PromoteCopy {
+            return Ok(());
+        }
         self.progress().is_original_renamed = true;
         match sync_parent(disk, to) {
             Err(error) if has_too_many_files(&error) => self.progress().needs_sync = true,
@@ -166,9 +169,12 @@ impl Swap {
             return;
         }
         let (disk, dir) = (self.source.disk(), &self.original.dir);
-        if let Err(error) = disk.rename(&self.retired, dir, self.permit).and_then(|()| sync_parent(disk, dir)) {
-            let (copy, new_name) = (self.copy.dir.display(), self.copy.new_dir.display());
-            tracing::error!(original = %dir.display(), %error, %copy, %new_name, "the original cannot get its name back; the copy is complete, so rename it before you restart this node");
+        match disk.rename(&self.retired, dir, self.permit) {
+            Ok(()) => self.source.put(Change::SyncDir(self.source.root().to_owned())),
+            Err(error) => {
+                let (copy, new_name) = (self.copy.dir.display(), self.copy.new_dir.display());
+                tracing::error!(original = %dir.display(), %error, %copy, %new_name, "the original cannot get its name back; the copy is complete, so rename it before you restart this node");
+            }
         }
     }
 

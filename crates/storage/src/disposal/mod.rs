@@ -113,8 +113,12 @@ pub(crate) fn delete_segment(
     reason: Deletion,
 ) -> io::Result<[PendingDeletion; 4]> {
     tracing::debug!(dir = %dir.display(), segment = base.0, ?reason, "deleting a segment");
-    rename_segment(disk, dir, base, "", DELETED)?;
-    Ok(FILE_SUFFIXES.map(|suffix| PendingDeletion { path: dir.join(file_name(base, suffix) + DELETED), is_dir: false }))
+    disk.rename_all_later(segment_renames(dir, base, "", DELETED).into(), PERMIT)?;
+    Ok(deleted_files(dir, base))
+}
+
+fn deleted_files(dir: &Path, base: Offset) -> [PendingDeletion; 4] {
+    FILE_SUFFIXES.map(|suffix| PendingDeletion { path: dir.join(file_name(base, suffix) + DELETED), is_dir: false })
 }
 
 /// Deletes a segment before it returns.
@@ -135,27 +139,23 @@ fn remove_segment(disk: &dyn Disk, log: &Path, remove_log: impl FnOnce(&Path) ->
 /// Replaces segments with the `.cleaned` segment that has the base offset of the first, in Kafka's order of renames.
 pub(crate) fn replace_segments(disk: &dyn Disk, dir: &Path, old: &[Offset]) -> io::Result<Vec<PendingDeletion>> {
     let Some(&base) = old.first() else { return Ok(Vec::new()) };
-    rename_segment(disk, dir, base, CLEANED, SWAP)?;
-    let mut pending = Vec::new();
-    for old in old {
-        pending.extend(delete_segment(disk, dir, *old, Deletion::Compacted)?);
-    }
-    rename_segment(disk, dir, base, SWAP, "")?;
-    Ok(pending)
+    tracing::debug!(dir = %dir.display(), segments = ?old, reason = ?Deletion::Compacted, "deleting segments");
+    let mut renames = Vec::from(segment_renames(dir, base, CLEANED, SWAP));
+    renames.extend(old.iter().flat_map(|old| segment_renames(dir, *old, "", DELETED)));
+    renames.extend(segment_renames(dir, base, SWAP, ""));
+    disk.rename_all_later(renames, PERMIT)?;
+    Ok(old.iter().flat_map(|old| deleted_files(dir, *old)).collect())
 }
 
 /// Puts a rebuilt segment into its place in the background. The caller has copied an old segment there to the quarantine,
 /// unless the new segments have all of its bytes.
 pub(crate) fn rename_rebuilt_segment(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<()> {
-    REBUILT_SUFFIXES.into_iter().try_for_each(|suffix| {
-        disk.rename_later(&dir.join(file_name(base, suffix) + REBUILT), &dir.join(file_name(base, suffix)), PERMIT)
-    })
+    let rename = |suffix| (dir.join(file_name(base, suffix) + REBUILT), dir.join(file_name(base, suffix)));
+    disk.rename_all_later(REBUILT_SUFFIXES.map(rename).into(), PERMIT)
 }
 
-fn rename_segment(disk: &dyn Disk, dir: &Path, base: Offset, from: &str, to: &str) -> io::Result<()> {
-    FILE_SUFFIXES.into_iter().try_for_each(|suffix| {
-        disk.rename_later(&dir.join(file_name(base, suffix) + from), &dir.join(file_name(base, suffix) + to), PERMIT)
-    })
+fn segment_renames(dir: &Path, base: Offset, from: &str, to: &str) -> [(PathBuf, PathBuf); 4] {
+    FILE_SUFFIXES.map(|suffix| (dir.join(file_name(base, suffix) + from), dir.join(file_name(base, suffix) + to)))
 }
 
 /// Drops what lies beyond the last append to a segment: a part of a write that has just failed.
