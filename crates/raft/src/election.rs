@@ -16,13 +16,6 @@ pub struct ElectionState {
     pub voted: Option<ReplicaKey>,
 }
 
-impl ElectionState {
-    /// Whether this epoch's vote went to `key`. A vote without a directory id (kraft.version 0) matches by node id.
-    pub fn voted_for(&self, key: &ReplicaKey) -> bool {
-        self.voted.is_some_and(|voted| voted.admits(key))
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Vote {
     Unrecorded,

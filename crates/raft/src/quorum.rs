@@ -13,14 +13,14 @@ use storage::{DiskRef, FlushWork, LogConfig};
 
 use crate::config::QuorumConfig;
 use crate::effect::{Effect, FetchToken, Request};
-use crate::election::{ElectionState, Tally};
+use crate::election::ElectionState;
 use crate::fetch::FetchWaiter;
 use crate::guards::Guards;
 use crate::leader::Progress;
 use crate::log::MetadataLog;
 use crate::memory::Memory;
 use crate::peers::{FIRST_BOOTSTRAP_ID, Peer, Peers};
-use crate::role::{Candidate, Evidence, Follower, Resigned, Role, Unattached};
+use crate::role::{Evidence, Follower, Resigned, Role, Unattached};
 use crate::salvage;
 use crate::state_file::StateFile;
 use crate::state_machine::FrozenSnapshot;
@@ -151,7 +151,7 @@ impl Quorum {
         Ok(quorum)
     }
 
-    /// Resumes the role of the last run, but never as leader (Kafka's `QuorumState.initialize`).
+    /// Resumes the role of the last run, but never as leader or candidate (Kafka's `QuorumState.initialize`).
     fn take_first_role(&mut self, election: ElectionState, now: Now) {
         let own = self.cfg.key();
         let log_epoch = self.log.last_epoch();
@@ -174,10 +174,9 @@ impl Quorum {
             let due = now.mono_ms + self.election_timeout();
             let resigned = Resigned { unacknowledged, preferred_successors: Vec::new(), election_due_ms: due };
             (election.epoch, Role::Resigned(resigned))
-        } else if election.voted_for(&own) && self.may_stand() {
-            let tally = Tally::new(voters, own.id);
-            (election.epoch, Role::Candidate(Candidate { tally, election_due_ms: due }))
         } else {
+            // DIFFERS: a Kafka candidate resumes its election after a restart. Here it starts a new one, because it may have lost
+            // unflushed records, and a voter repeats its vote without comparing the logs again.
             let known = election.leader.map(|leader| (leader, voters.endpoints(leader)));
             let role = match known {
                 Some((leader, endpoints)) if endpoints.get(&self.cfg.listener_name).is_some() => {
@@ -192,13 +191,8 @@ impl Quorum {
             (election.epoch, role)
         };
         self.set_role(epoch, role);
-        let is_idle = matches!(self.role, Role::Unattached(_) | Role::Follower(_) | Role::Resigned(_));
-        if self.is_only_voter() && self.may_stand() && is_idle {
+        if self.is_only_voter() && self.may_stand() {
             self.become_prospective(false, now);
-        } else if let Role::Candidate(candidate) = &self.role
-            && candidate.tally.is_granted()
-        {
-            self.become_leader(now);
         }
     }
 

@@ -368,6 +368,27 @@ fn elections_work_with_voters_that_do_not_know_pre_vote() {
     c.expect_sound();
 }
 
+/// Its voters would repeat their votes, although it may have lost the end of the log that they compared.
+#[test]
+fn a_restarted_candidate_cannot_win_the_same_epoch() {
+    let mut c = Cluster::of(12, 3, 0);
+    c.start_all();
+    let leader = c.settle_leader(5_000);
+    c.kill(leader, false);
+    let has_vote = |c: &Cluster, id: i32| {
+        let mut running = c.nodes.values().filter_map(|node| node.quorum.as_ref());
+        id != leader && c.quorum(id).role_name() == "Candidate" && running.all(|q| q.voted_for() == Some(NodeId(id)))
+    };
+    assert!(c.run_until(10_000, |c| (1..=3).any(|id| has_vote(c, id))));
+    let candidate = (1..=3).find(|id| has_vote(&c, *id)).expect("it was found");
+    let epoch = c.quorum(candidate).epoch;
+    c.kill(candidate, true);
+    c.start(candidate);
+    let next = c.settle_leader(10_000);
+    assert!(c.quorum(next).epoch > epoch);
+    c.expect_sound();
+}
+
 #[test]
 fn a_voter_that_moved_tells_the_leader() {
     let mut c = Cluster::new(13);
