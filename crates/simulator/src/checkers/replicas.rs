@@ -47,6 +47,8 @@ impl Replicas {
         let (topic, number) = (&partition.topic, partition.partition);
         let is_compacted = topic.starts_with("__") || (topic == TOPIC && self.is_compacted);
         let dir = partition_dir(disk, topic, number).unwrap_or_default();
+        // The backlog renames a rebuilt segment just after the log has swapped it in.
+        let is_rebuilding = is_rebuilding || !disk.files_with(&dir, ".log.rebuilt.cleaned").is_empty();
         let mut expected = partition.log_start;
         if self.is_tiered && TOPICS.contains(&topic.as_str()) {
             expected = first_segment_base(disk, &dir).unwrap_or(expected);
