@@ -116,13 +116,15 @@ impl Log {
 
     /// The log's line in `log-start-offset-checkpoint`.
     // DIFFERS: Kafka checkpoints a log start only if it lies within the first segment. Zwirn also does for a log that begins
-    // with messages of formats 0 and 1, because no leader epoch shows its start.
+    // with messages of formats 0 and 1, because no leader epoch shows its start, and until its deleted segments are removed,
+    // because their renames run in the background and can fail.
     pub fn start_checkpoint(&self) -> Option<Offset> {
         if self.config.is_tiered {
             return Some(self.log_start_offset());
         }
         let has_epoch = self.size == 0 || self.epochs.epoch_at(self.log_start).is_some();
-        Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch)
+        let is_deleting = self.log_start > Offset::ZERO && !self.pending_deletions.is_empty();
+        Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch || is_deleting)
     }
 
     /// Gives a log without records the epoch that ends at its start in the leader's log, if `leader_end` is that one. A

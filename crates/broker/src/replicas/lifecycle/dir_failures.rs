@@ -209,7 +209,8 @@ impl Replicas {
             path: log.dir().to_owned(),
             topic_id: Some(key.topic_id),
             is_future: false,
-            log_start: log.start_checkpoint(),
+            // Deleted segments may have kept their names.
+            log_start: log.start_checkpoint().or(Some(log.log_start_offset()).filter(|start| start.0 > 0)),
             recovery_point: log.recovery_point(),
         });
         let cause = log.swap().and_then(Swap::failure).map(|error| StorageError { path: log.dir().to_owned(), error });
