@@ -141,6 +141,12 @@ pub trait Disk: Send + Sync {
     fn sync_file_later(&self, path: &Path) -> io::Result<()> {
         unless_missing(self.open(path, OpenMode::Read).and_then(|file| file.sync()))
     }
+
+    /// Whether a file in this directory has yet to get its new name.
+    fn has_pending_rename(&self, _dir: &Path) -> bool {
+        false
+    }
+
     /// Whether an operation on this path might first have to wait for a sync that was left to a worker.
     fn has_pending_sync(&self, _path: &Path) -> bool {
         false

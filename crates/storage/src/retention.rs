@@ -290,7 +290,10 @@ impl Log {
 
     /// Runs the periodic tasks, such as removing the files whose deletion delay has passed.
     pub fn poll(&mut self, now: Now) -> Result<(), StorageError> {
-        let due: Vec<_> = self.pending_deletions.extract_if(.., |(due_ms, _)| *due_ms <= now.mono_ms).collect();
+        // `start_checkpoint` relies on the pending deletions for as long as a segment may have its old name.
+        let is_due = |(due_ms, _): &(i64, _)| *due_ms <= now.mono_ms;
+        let may_remove = self.pending_deletions.iter().any(is_due) && !self.disk.has_pending_rename(&self.dir);
+        let due: Vec<_> = self.pending_deletions.extract_if(.., |deletion| may_remove && is_due(deletion)).collect();
         due.iter().try_for_each(|(_, pending)| pending.finish(&*self.disk)).map_err(|e| self.failed(e))?;
         if !due.is_empty() {
             // A full disk may have refused these files when the segments were deleted.

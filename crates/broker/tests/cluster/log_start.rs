@@ -22,18 +22,21 @@ fn deleted_records_stay_deleted_if_all_replicas_are_killed_before_the_periodic_c
 
 #[test]
 fn deleted_records_stay_deleted_if_their_segment_cannot_be_renamed() {
-    let mut cluster = Cluster::new(1);
-    cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("segment.ms", "1000")]);
-    for value in ["deleted", "kept"] {
-        assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None);
-        cluster.run(2_000);
+    for wait_ms in [200, 12_000] {
+        let mut cluster = Cluster::new(1);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic_with(1, "t", 1, 1, &[("segment.ms", "1000"), ("file.delete.delay.ms", "0")]);
+        for value in ["deleted", "kept"] {
+            assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None);
+            cluster.run(2_000);
+        }
+        let segment = "/data/t-0/00000000000000000000.log";
+        cluster.members[&1].disk.plant(segment, Op::Write, std::io::ErrorKind::StorageFull);
+        assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::None, 1));
+        cluster.run(wait_ms);
+        cluster.restart_changed(&[1], |_, disk| disk.heal());
+        assert_eq!(cluster.log_start(1), 1, "after {wait_ms} ms");
     }
-    cluster.members[&1].disk.plant("/data/t-0/00000000000000000000.log", Op::Write, std::io::ErrorKind::StorageFull);
-    assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::None, 1));
-    cluster.run(6_000);
-    cluster.restart_changed(&[1], |_, disk| disk.heal());
-    assert_eq!(cluster.log_start(1), 1);
 }
 
 /// Retention empties one replica at offset 4. The other one is elected uncleanly, and writes new records from offset 0 on.

@@ -226,10 +226,9 @@ impl Lane {
         self.has_changes.load(Ordering::Acquire) && !self.is_claimed.load(Ordering::Acquire) && self.has_work()
     }
 
-    pub fn has_pending_sync(&self) -> bool {
+    pub(super) fn has_pending(&self, is_it: impl Fn(&Change) -> bool) -> bool {
         let state = self.state();
-        let mut all = state.waiting.iter().chain(state.running.as_deref());
-        all.any(|change| matches!(change, Change::SyncFile(_) | Change::SyncDir(_) | Change::Swap(..)))
+        state.running.as_deref().into_iter().chain(&state.waiting).any(is_it)
     }
 
     /// Returns whether the caller is the one that has to start a worker.

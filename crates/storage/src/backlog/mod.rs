@@ -173,8 +173,13 @@ impl Disk for Backlog {
         self.disk.run_on_threads(threads, work)
     }
 
+    fn has_pending_rename(&self, dir: &Path) -> bool {
+        self.lane(dir).has_pending(|change| change.rename().is_some_and(|(from, _)| from.parent() == Some(dir)))
+    }
+
     fn has_pending_sync(&self, path: &Path) -> bool {
-        self.lane(path).has_pending_sync()
+        self.lane(path)
+            .has_pending(|change| matches!(change, Change::SyncFile(_) | Change::SyncDir(_) | Change::Swap(..)))
     }
 
     fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {

@@ -160,12 +160,9 @@ impl Upkeep {
         failures
     }
 
-    /// A start within the first segment or the remote head survives a kill only once it is in the checkpoint.
+    /// A start with a line in the checkpoint survives a kill only once that line is written.
     pub fn on_log_start_moved(&mut self, key: PartitionKey, table: &ReplicaTable, now: Now) {
-        if table
-            .log(key)
-            .is_some_and(|log| log.log_start_offset() > log.first_segment_base() || !log.remote_head().is_empty())
-        {
+        if table.log(key).is_some_and(|log| log.start_checkpoint().is_some()) {
             self.checkpoints.hurry(now);
         }
     }
