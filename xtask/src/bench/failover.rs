@@ -1,6 +1,6 @@
 //! `cargo xtask bench failover`: how long a broker failure stalls clients with default settings. All clients run
 //! concurrently while their partition leader or coordinator is repeatedly killed (`kill -9`) and restarted. A kill's
-//! cost for a client is the duration of its slowest operation.
+//! cost for a client is the longest time that it needed to get one operation through.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use acceptance::clients;
-use acceptance::cluster::{Cluster, Plan};
+use acceptance::cluster::Cluster;
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process::Running;
 
@@ -128,8 +128,7 @@ impl Leg<'_> {
         };
         let side = self.side.name();
         println!("{side}: {what}");
-        let settings = |_: &Plan| SETTINGS.to_owned();
-        let mut cluster = Cluster::serving(self.env, self.side, &format!("failover-{side}"), 3, &settings)?;
+        let mut cluster = super::start(self.env, self.side, SETTINGS)?;
         cluster.create_topic(self.env, TOPIC, self.partitions, &[])?;
         let workers = programs.iter().map(|(name, program)| self.start_worker(&cluster, name, program));
         let workers = workers.collect::<Result<Vec<Worker>, String>>()?;
@@ -151,7 +150,7 @@ impl Leg<'_> {
         let failed: usize = workers.iter().map(Worker::lost).sum();
         figures.push(Figure::less(&format!("{what}: failed operations of all clients"), "", failed as f64));
         drop(workers);
-        cluster.done();
+        super::end(cluster)?;
         Ok(figures)
     }
 
@@ -190,7 +189,7 @@ impl Leg<'_> {
         })?;
         std::thread::sleep(SETTLE);
         let to_ms = unix_ms();
-        cluster.start_as(self.env, self.side, victim)?;
+        super::start_node(cluster, self.env, self.side, victim)?;
         cluster.wait_for_brokers(3)?;
         for topic in [topic, TOPIC] {
             cluster.wait_for_isr(topic, 3, LEADER_MAX)?;
@@ -233,12 +232,14 @@ impl Worker {
         self.operations().last().is_some_and(|beat| !beat.is_lost && beat.from_ms > from_ms)
     }
 
-    /// Returns the duration of the longest operation that overlaps a time span.
+    /// Returns the longest wait for a successful operation that overlaps a time span. The failed ones before it count too.
     pub fn longest_ms(&self, from_ms: u64, to_ms: u64) -> u64 {
         let operations = self.operations();
-        let touched = operations.iter().filter(|beat| beat.to_ms >= from_ms && beat.from_ms <= to_ms);
+        let waits =
+            operations.split_inclusive(|beat| !beat.is_lost).map(|run| (run[0].from_ms, run[run.len() - 1].to_ms));
+        let touched = waits.filter(|(begin_ms, end_ms)| *end_ms >= from_ms && *begin_ms <= to_ms);
         // A client that reported nothing during the span was stalled for all of it.
-        touched.map(|beat| beat.to_ms - beat.from_ms).max().unwrap_or(to_ms - from_ms)
+        touched.map(|(begin_ms, end_ms)| end_ms.saturating_sub(begin_ms)).max().unwrap_or(to_ms - from_ms)
     }
 }
 

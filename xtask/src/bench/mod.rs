@@ -39,7 +39,7 @@ use serde_json::Value;
 use report::{Column, Report, Run, Table};
 pub use training::train;
 
-/// The JVM options for all measurements of Apache Kafka are those of its operations guide. The guide's 6 GiB of heap are for
+/// The JVM options of Apache Kafka are those of its operations guide. The guide's 6 GiB of heap are for
 /// a machine with one broker, so each of three brokers gets a third.
 const JVM: &[&str] = &[
     "-Xms2g",
@@ -117,7 +117,8 @@ const PAGE: &[&str] = &[
     "search",
     "tiered",
     "mirror",
-    "scale",
+    "scale --partitions 1000",
+    "scale --only zwirn",
 ];
 
 /// With `--write` the results go to `docs`, and otherwise to `target/bench`.

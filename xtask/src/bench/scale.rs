@@ -17,7 +17,7 @@ const USAGE: &str =
 const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\nauto.create.topics.enable=false\n";
 /// Apache Kafka's controller accepts at most 10,000 records at once.
 const TOPIC_PARTITIONS: u64 = 1_000;
-/// A step that takes longer ends the run of its side.
+/// A step that takes longer fails. A failure of Apache Kafka leaves its later cells empty.
 const STEP_MAX: Duration = Duration::from_secs(600);
 const REST: Duration = Duration::from_secs(10);
 
@@ -43,8 +43,9 @@ pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
             .map(|i| (format!("many-{i}"), TOPIC_PARTITIONS.min(partitions - i * TOPIC_PARTITIONS)))
             .collect();
         let mut leg = Leg { env: &env, side, cluster: super::start(&env, side, SETTINGS)?, topics, figures: vec![] };
-        if let Err(why) = leg.measure(&program, partitions, connections, groups) {
-            println!("    {why}\n    the run ends here for {}", side.name());
+        match leg.measure(&program, partitions, connections, groups) {
+            Err(why) if side == Side::Kafka => println!("    {why}\n    the run ends here for Apache Kafka"),
+            result => result?,
         }
         table.add(&format!("{}, {partitions} partitions", side.name()), leg.figures);
         super::end(leg.cluster)?;
