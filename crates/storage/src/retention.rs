@@ -290,10 +290,11 @@ impl Log {
 
     /// Runs the periodic tasks, such as removing the files whose deletion delay has passed.
     pub fn poll(&mut self, now: Now) -> Result<(), StorageError> {
-        // `start_checkpoint` relies on the pending deletions for as long as a segment may have its old name.
         let is_due = |(due_ms, _): &(i64, _)| *due_ms <= now.mono_ms;
-        let may_remove = self.pending_deletions.iter().any(is_due) && !self.disk.has_pending_rename(&self.dir);
-        let due: Vec<_> = self.pending_deletions.extract_if(.., |deletion| may_remove && is_due(deletion)).collect();
+        // The last entry keeps the line of `start_checkpoint` for as long as a segment may have its old name.
+        let keeps_last = self.pending_deletions.last().is_some_and(is_due) && self.disk.has_pending_rename(&self.dir);
+        let count = self.pending_deletions.len() - usize::from(keeps_last);
+        let due: Vec<_> = self.pending_deletions.extract_if(..count, |deletion| is_due(deletion)).collect();
         due.iter().try_for_each(|(_, pending)| pending.finish(&*self.disk)).map_err(|e| self.failed(e))?;
         if !due.is_empty() {
             // A full disk may have refused these files when the segments were deleted.

@@ -2,6 +2,7 @@
 //! compared to a model.
 
 mod copies;
+mod deletions;
 mod limits;
 mod mixed;
 mod tiered;
