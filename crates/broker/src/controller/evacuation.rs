@@ -50,10 +50,10 @@ pub(super) fn event(step: &EvacuationStep) -> Option<EventKind> {
         }
         EvacuationStep::Restore { .. } => return None,
     };
-    let text = chronicle::evacuation::sentence(-1, &event).unwrap_or_default();
-    match step {
-        EvacuationStep::Release { .. } => tracing::info!("{text}"),
-        _ => tracing::warn!("{text}"),
+    match (chronicle::evacuation::sentence(-1, &event), step) {
+        (None, _) => {}
+        (Some(text), EvacuationStep::Release { .. }) => tracing::info!("{text}"),
+        (Some(text), _) => tracing::warn!("{text}"),
     }
     Some(event)
 }
