@@ -274,6 +274,9 @@ fn retries_are_recognised_and_gaps_refused() {
     for i in 0..8 {
         let info = append(&mut log, 2 * i).expect("in order");
         assert_eq!((info.first_offset, info.is_duplicate), (Offset(2 * i64::from(i)), false));
+        if i == 5 {
+            log.roll(Offset(12), NOW).expect("memory");
+        }
     }
     let again = append(&mut log, 8).expect("among the last five");
     assert_eq!((again.first_offset, again.last_offset, again.is_duplicate), (Offset(8), Offset(9), true));

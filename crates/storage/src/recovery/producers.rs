@@ -58,22 +58,38 @@ impl Log {
     // batches are restored from the log's tail.
     fn restore_recent_batches(&mut self) -> io::Result<()> {
         let end = self.producers.end_offset;
+        let Some(last) = self.segments.range(..end).next_back().map(|(base, _)| *base) else { return Ok(()) };
+        let bytes_left = self.restore_batches_of(last, RECENT_BATCHES_BYTES)?;
+        // The log may have rolled between two batches that were in flight together.
+        if let Some(earlier) = self.segments.range(..last).next_back().map(|(base, _)| *base).filter(|_| bytes_left > 0)
+        {
+            // Recovery does not need this segment otherwise, and its readers will report its damage.
+            let _ = self.restore_batches_of(earlier, bytes_left);
+            self.segments.get_mut(&earlier).filter(|segment| segment.is_retired()).into_iter().for_each(|s| s.close());
+        }
+        Ok(())
+    }
+
+    /// Restores batches from the last bytes of a segment, and returns how many bytes are left for the one before it.
+    fn restore_batches_of(&mut self, base: Offset, bytes: u32) -> io::Result<u32> {
+        let end = self.producers.end_offset;
         let last = self.producers.entries().values().filter_map(|e| e.batches.back()).map(|b| b.last_offset).max();
-        let Some((_, segment)) = self.segments.range_mut(..end).next_back() else { return Ok(()) };
-        let until = segment.position_of(end)?;
+        let is_whole = self.segment_end(base) < end;
+        let segment = self.segments.get_mut(&base).expect("a base offset of this log");
+        let until = if is_whole { segment.size } else { segment.position_of(end)? };
         segment.load_index()?;
-        let mut at = segment.index.floor_at(until.saturating_sub(RECENT_BATCHES_BYTES));
+        let mut at = segment.index.floor_at(until.saturating_sub(bytes));
         let mut headers = Vec::new();
         while let Some(header) = segment.header_at(at)?.filter(|_| at < until) {
             // Producers that have not written recently are not waiting for responses.
             if headers.is_empty() && last.is_none_or(|last| last < header.base_offset) {
-                return Ok(());
+                return Ok(0);
             }
             at = at.saturating_add(header.size() as u32);
             headers.push(header);
         }
         self.producers.restore_batches(&headers);
-        Ok(())
+        Ok(if headers.is_empty() { 0 } else { bytes.saturating_sub(until) })
     }
 
     fn replay_producers(&mut self) -> io::Result<()> {
