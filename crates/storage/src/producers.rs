@@ -241,6 +241,12 @@ impl ProducerStates {
         first.is_some_and(|first| self.ongoing.remove(&first).is_some())
     }
 
+    /// Whether [`ProducerStates::restore_batches`] could still add a batch for any producer.
+    pub fn lacks_batches(&self) -> bool {
+        let mut incomplete = self.entries.values().filter(|entry| entry.batches.len() < BATCHES_KEPT);
+        incomplete.any(|entry| entry.batches.front().is_some_and(|oldest| oldest.first_sequence() != 0))
+    }
+
     /// Restores the batches that a snapshot omits, which directly precede each producer's oldest
     /// known batch. `headers` must be in log order.
     pub fn restore_batches(&mut self, headers: &[BatchHeader]) {

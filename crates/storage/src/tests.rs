@@ -297,6 +297,25 @@ fn retries_are_recognised_and_gaps_refused() {
 }
 
 #[test]
+fn retries_of_large_batches_are_recognised_after_a_restart() {
+    for segment_bytes in [1 << 30, 1 << 19] {
+        let disk = MemDisk::new();
+        disk.create_dir_all(Path::new(DIR)).expect("memory");
+        let config = LogConfig { segment_bytes, ..LogConfig::default() };
+        let append = |log: &mut Log, producer, sequence| {
+            let info = log.append_as_leader(&batch(producer, sequence, 1, 200_000), LeaderEpoch(0), CLIENT, NOW);
+            info.map(|info| (info.first_offset.0, info.is_duplicate)).ok()
+        };
+        let mut log = open(&disk, &config, Evidence::CleanShutdown);
+        (0..6).for_each(|sequence| assert!(append(&mut log, 7, sequence).is_some()));
+        (0..6).for_each(|sequence| assert!(append(&mut log, 8, sequence).is_some()));
+        log.close().expect("memory");
+        let mut log = open(&disk, &config, Evidence::CleanShutdown);
+        assert_eq!((append(&mut log, 7, 1), append(&mut log, 8, 1)), (Some((1, true)), Some((7, true))));
+    }
+}
+
+#[test]
 fn random_operations_match_a_model() {
     for seed in 0..20 {
         run_random_operations(seed);

@@ -13,9 +13,10 @@ use crate::producers::ProducerStates;
 use crate::segment::{base_of, file_name};
 use crate::{AbortedTxn, Log, txn_index};
 
-/// How far back to look for batches that a client may retry. This covers five batches of the usual
-/// 16 KiB from each of a few producers.
-const RECENT_BATCHES_BYTES: u32 = 256 * 1024;
+/// The search for batches that a client may retry goes backwards in at most this many steps.
+const SEARCH_STEPS: usize = 32;
+/// A step covers at least this much and at least one batch, unless it reaches the start of its segment.
+const STEP_BYTES: u32 = 8 * 1024;
 
 impl Log {
     /// Loads the newest usable snapshot at or below `upto`, drops its expired producers, and
@@ -55,41 +56,44 @@ impl Log {
     // DIFFERS: After a restart Kafka knows only the last batch of each producer, because a snapshot
     // holds no more. If a client retries several batches whose responses were lost, Kafka refuses
     // the first, and the client writes all of them again with its next epoch. Here the earlier
-    // batches are restored from the log's tail.
+    // batches are restored from about the last 256 KiB or 32 batches before the snapshot, whichever is more.
     fn restore_recent_batches(&mut self) -> io::Result<()> {
-        let end = self.producers.end_offset;
-        let Some(last) = self.segments.range(..end).next_back().map(|(base, _)| *base) else { return Ok(()) };
-        let bytes_left = self.restore_batches_of(last, RECENT_BATCHES_BYTES)?;
-        // The log may have rolled between two batches that were in flight together.
-        if let Some(earlier) = self.segments.range(..last).next_back().map(|(base, _)| *base).filter(|_| bytes_left > 0)
-        {
+        let segments = self.segments.range(..self.producers.end_offset).rev();
+        let bases: Vec<Offset> = segments.take(SEARCH_STEPS).map(|(base, _)| *base).collect();
+        let Some((last, earlier)) = bases.split_first() else { return Ok(()) };
+        let mut steps_left = self.restore_batches_of(*last, SEARCH_STEPS)?;
+        for base in earlier {
+            if steps_left == 0 || !self.producers.lacks_batches() {
+                break;
+            }
             // Recovery does not need this segment otherwise, and its readers will report its damage.
-            let _ = self.restore_batches_of(earlier, bytes_left);
-            self.segments.get_mut(&earlier).filter(|segment| segment.is_retired()).into_iter().for_each(|s| s.close());
+            steps_left = self.restore_batches_of(*base, steps_left).unwrap_or(0);
+            self.segments.get_mut(base).filter(|segment| segment.is_retired()).into_iter().for_each(|s| s.close());
         }
         Ok(())
     }
 
-    /// Restores batches from the last bytes of a segment, and returns how many bytes are left for the one before it.
-    fn restore_batches_of(&mut self, base: Offset, bytes: u32) -> io::Result<u32> {
+    /// Searches a segment backwards, and returns how many steps are left for the one before it.
+    fn restore_batches_of(&mut self, base: Offset, mut steps_left: usize) -> io::Result<usize> {
         let end = self.producers.end_offset;
         let last = self.producers.entries().values().filter_map(|e| e.batches.back()).map(|b| b.last_offset).max();
         let is_whole = self.segment_end(base) < end;
         let segment = self.segments.get_mut(&base).expect("a base offset of this log");
-        let until = if is_whole { segment.size } else { segment.position_of(end)? };
+        let mut until = if is_whole { segment.size } else { segment.position_of(end)? };
         segment.load_index()?;
-        let mut at = segment.index.floor_at(until.saturating_sub(bytes));
-        let mut headers = Vec::new();
-        while let Some(header) = segment.header_at(at)?.filter(|_| at < until) {
-            // Producers that have not written recently are not waiting for responses.
-            if headers.is_empty() && last.is_none_or(|last| last < header.base_offset) {
-                return Ok(0);
+        while until > 0 && steps_left > 0 && self.producers.lacks_batches() {
+            let from = segment.index.floor_at(until.saturating_sub(STEP_BYTES));
+            let (mut at, mut headers) = (from, Vec::new());
+            while at < until
+                && let Some(header) = segment.header_at(at)?.filter(|header| Some(header.base_offset) <= last)
+            {
+                at = at.saturating_add(header.size() as u32);
+                headers.push(header);
             }
-            at = at.saturating_add(header.size() as u32);
-            headers.push(header);
+            self.producers.restore_batches(&headers);
+            (until, steps_left) = (from, steps_left - 1);
         }
-        self.producers.restore_batches(&headers);
-        Ok(if headers.is_empty() { 0 } else { bytes.saturating_sub(until) })
+        Ok(steps_left)
     }
 
     fn replay_producers(&mut self) -> io::Result<()> {
