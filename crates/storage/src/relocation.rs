@@ -1,14 +1,16 @@
 //! The last step of a move to another log directory (KIP-113): the copy takes over the original's
 //! state and name.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::wire::Uuid;
 
 use crate::backlog::CopiedLog;
 use crate::disposal::{self, PendingDeletion};
 use crate::log::StorageError;
-use crate::{Backlog, Log, OriginalLog, Swap};
+use crate::stray_logs::START_FILE;
+use crate::{Backlog, LeaderEpochs, Log, OriginalLog, Swap};
 
 impl Log {
     /// Takes over the state that a complete copy cannot derive from its batches: epochs without
@@ -52,12 +54,22 @@ impl Log {
             open_segments: unflushed().filter_map(|segment| segment.opened().cloned()).collect(),
             closed_segments: unflushed().filter(|s| s.opened().is_none()).map(|s| s.path().to_owned()).collect(),
             has_new_files: self.dir_is_dirty,
+            start_files: self.start_files(),
         };
         let original = OriginalLog { dir: original.dir.clone(), log_start: original.log_start_offset() };
         let (swap, deletion) = disposal::swap_logs(backlog, copy, original, unique);
         self.flushing.swap = Some(swap);
         self.on_renamed(to);
         deletion
+    }
+
+    /// Returns the log's line of `log-start-offset-checkpoint` as a file of its own, and the epochs that confirm it.
+    fn start_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
+        let Some(start) = self.start_checkpoint().filter(|start| *start > Offset::ZERO) else { return Vec::new() };
+        vec![
+            (self.epochs.path().to_owned(), LeaderEpochs::text(self.epochs.entries())),
+            (self.dir.join(START_FILE), format!("{start}\n").into_bytes()),
+        ]
     }
 
     /// Returns the swap that is running or has failed.

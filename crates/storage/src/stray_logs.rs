@@ -15,7 +15,7 @@ use crate::scan::Scanner;
 use crate::segment::{base_of, file_name};
 use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, disposal, parse_partition_dir};
 
-/// A stray's line of `log-start-offset-checkpoint`, as a decimal number.
+/// The line of `log-start-offset-checkpoint`, as a decimal number, that a log had when it became a stray or moved to this directory.
 pub(crate) const START_FILE: &str = "zwirn-stray-start";
 /// The name of a stray's [`StrayKind`].
 const KIND_FILE: &str = "zwirn-stray-kind";
@@ -61,12 +61,6 @@ impl Log {
     /// Call this before the directory is set aside.
     pub fn save_start_for_adoption(&self) {
         StrayLog::save_start(&self.disk, &self.dir, self.start_checkpoint());
-    }
-
-    /// The start that the log had as a stray, or −1 if it has since deleted that segment.
-    pub(crate) fn load_stray_start(&self) -> Offset {
-        let start = crate::checkpoint::read_offset(&*self.disk, &self.dir.join(START_FILE));
-        start.filter(|start| *start >= self.first_segment_base()).unwrap_or(Offset::NONE)
     }
 }
 

@@ -207,6 +207,28 @@ fn a_replica_goes_offline_if_its_original_cannot_be_renamed() {
     assert_eq!((cluster.log_start(1), cluster.fetch(1, topic, 1).1), (1, vec!["a".to_owned(), "b".to_owned()]));
 }
 
+#[test]
+fn a_moved_log_keeps_its_start_without_the_checkpoint_of_its_new_directory() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    let to = other(&cluster.place(1, "t", 0).expect("it rests"));
+    // The copy begins with the deleted record.
+    cluster.hang_disk(1, &format!("{to}/t-0."));
+    ["deleted", "a"].iter().for_each(|value| _ = cluster.produce(1, topic, value));
+    assert_eq!(cluster.alter_dir(1, "t", 0, to), ErrorCode::None);
+    cluster.run(500);
+    assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::None, 1));
+    cluster.release_disks();
+    cluster.run_until("the replica has moved", |c| c.place(1, "t", 0).as_deref() == Some(to));
+    cluster.run(500);
+    cluster.kill(1);
+    cluster.members[&1].disk.put(format!("{to}/log-start-offset-checkpoint"), b"0\n0\n");
+    cluster.start(1);
+    cluster.run(15_000);
+    assert_eq!((cluster.log_start(1), cluster.fetch(1, topic, 1).1), (1, vec!["a".to_owned()]));
+}
+
 /// A crash would bring back the original with those records.
 #[test]
 fn a_deletion_is_not_confirmed_before_the_original_is_renamed() {

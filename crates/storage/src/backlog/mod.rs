@@ -326,6 +326,7 @@ mod tests {
                 open_segments: Vec::new(),
                 closed_segments: vec!["/e/copy/a".into()],
                 has_new_files: true,
+                start_files: Vec::new(),
             };
             let original = OriginalLog { dir: "/d/t-0".into(), log_start: protocol::Offset::ZERO };
             let swap = backlog.swap(copy, original, "/d/retired".into(), TEST_PERMIT);

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use protocol::Offset;
 
 use super::lane::{Change, Lane, rename_error};
-use crate::checkpoint::has_too_many_files;
+use crate::checkpoint::{has_too_many_files, is_full};
 use crate::disk::{Disk, FileRef};
 use crate::disposal::Permit;
 use crate::log::StorageError;
@@ -35,6 +35,8 @@ pub(crate) struct CopiedLog {
     pub open_segments: Vec<FileRef>,
     pub closed_segments: Vec<PathBuf>,
     pub has_new_files: bool,
+    /// The paths and contents of the files that keep the log start until the target directory's checkpoint has it.
+    pub start_files: Vec<(PathBuf, Vec<u8>)>,
 }
 
 #[derive(Default)]
@@ -154,12 +156,16 @@ impl Swap {
     }
 
     fn sync_copy(&self, disk: &dyn Disk) -> io::Result<()> {
-        let CopiedLog { dir, new_dir, open_segments, closed_segments, has_new_files } = &self.copy;
+        let CopiedLog { dir, new_dir, open_segments, closed_segments, has_new_files, start_files } = &self.copy;
         if disk.exists(new_dir) {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} is in the way", new_dir.display())));
         }
         open_segments.iter().try_for_each(|file| file.sync())?;
         closed_segments.iter().try_for_each(|segment| disk.sync_file_later(segment))?;
+        for (path, bytes) in start_files {
+            // The checkpoint follows soon, so a lack of space or file descriptors does not take the replica offline.
+            disk.write_atomically(path, bytes).or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })?;
+        }
         if *has_new_files { disk.sync_dir(dir) } else { Ok(()) }
     }
 

@@ -8,11 +8,13 @@ use protocol::Offset;
 use protocol::time::Now;
 
 use super::{Evidence, OpenOptions};
+use crate::checkpoint::read_offset;
 use crate::damage::{Hole, HoleKind};
 use crate::disk::{DirEntry, OpenMode};
 use crate::log::StorageError;
 use crate::scan::{Checksums, Scanner};
 use crate::segment::base_of;
+use crate::stray_logs::START_FILE;
 use crate::{EpochEnd, EpochEntry, Log};
 
 impl Log {
@@ -28,6 +30,22 @@ impl Log {
         walk.map_or(Offset::NONE, |walk| walk.next_offset)
     }
 
+    /// Reads [`START_FILE`]. That file is never updated, so it counts only while the log confirms that its start has not fallen.
+    pub(super) fn load_saved_start(&mut self) -> io::Result<Option<Offset>> {
+        let confirmed = match self.epochs.entries().first().map(|entry| entry.start_offset) {
+            Some(epochs_start) => epochs_start,
+            None if self.size == 0 || self.has_only_old_messages()? => self.next_offset,
+            None => return Ok(None),
+        };
+        let start = read_offset(&*self.disk, &self.dir.join(START_FILE));
+        Ok(start.filter(|start| (self.first_segment_base()..=confirmed).contains(start)))
+    }
+
+    /// Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
+    fn has_only_old_messages(&mut self) -> io::Result<bool> {
+        Ok(self.last_batch()?.is_some_and(|last| !last.partition_leader_epoch.is_known()))
+    }
+
     /// Kafka and Zwirn both move the first entry of `leader-epoch-checkpoint` along with the log start offset. That file is
     /// deleted with its topic, so it independently confirms where the log starts.
     // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
@@ -39,9 +57,7 @@ impl Log {
         if self.config.is_tiered {
             checkpoint = checkpoint.max(self.requested_start.min(epochs_start).unwrap_or(Offset::NONE));
         }
-        // Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
-        let is_old =
-            epochs_start.is_none() && self.last_batch()?.is_some_and(|last| !last.partition_leader_epoch.is_known());
+        let is_old = epochs_start.is_none() && self.has_only_old_messages()?;
         let confirmed = match epochs_start {
             Some(start) => checkpoint.min(start),
             None if checkpoint <= first || checkpoint > self.next_offset => Offset::ZERO,
@@ -52,7 +68,9 @@ impl Log {
         if self.log_start < checkpoint {
             tracing::warn!(dir = %self.dir.display(), checkpoint = checkpoint.0, log_start = self.log_start.0, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
-        let is_explained = checkpoint.max(Offset::ZERO) >= first;
+        // The line may be from before the start fell, unless the epochs show a deletion beyond the unconfirmed offsets.
+        let has_fallen = self.unconfirmed_offsets().is_some_and(|gone| gone.start < first && confirmed <= gone.end);
+        let is_explained = checkpoint.max(Offset::ZERO) >= first && !has_fallen;
         // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
         let has_moved_epochs = match epochs_start {
             Some(start) if !is_explained && start > first => self.epoch_of(first)?.is_some(),

@@ -155,9 +155,9 @@ impl Log {
         if !has_confirmed_epochs {
             self.drop_contradicted_epochs(&stored_epochs, options)?;
         }
-        let was_stray = files.iter().any(|file| file.name == stray_logs::START_FILE);
-        let log_start_offset =
-            options.log_start_offset.max(if was_stray { self.load_stray_start() } else { Offset::NONE });
+        let has_saved_start = files.iter().any(|file| file.name == stray_logs::START_FILE);
+        let saved_start = if has_saved_start { self.load_saved_start()? } else { None };
+        let log_start_offset = options.log_start_offset.max(saved_start.unwrap_or(Offset::NONE));
         self.recover_log_start(&OpenOptions { log_start_offset, ..*options }, deleted_end)?;
         self.remove_orphan_txn_indexes(&files)?;
         self.ends_before_recovery_point = self.next_offset < options.recovery_point;

@@ -1,4 +1,4 @@
-//! Deletions whose renames and removals wait in the backlog.
+//! The log start while a deletion is pending, and after a start that has fallen.
 
 use super::*;
 
@@ -19,4 +19,43 @@ fn a_pending_rename_keeps_the_log_start_in_the_checkpoint_but_no_segment_on_disk
     }
     log.poll(NOW).expect("memory");
     assert_eq!(log.start_checkpoint(), None);
+}
+
+#[test]
+fn a_saved_start_that_has_fallen_since_does_not_explain_a_missing_segment() {
+    let disk = MemDisk::new();
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
+    for end in [5, 10].map(Offset) {
+        log.append_as_leader(&batch(-1, -1, 5, 10), LeaderEpoch(0), CLIENT, NOW).expect("memory");
+        log.roll(end, NOW).expect("memory");
+    }
+    drop(log);
+    put(&disk, crate::stray_logs::START_FILE, b"7\n");
+    disk.remove_file(&Path::new(DIR).join("00000000000000000000.log")).expect("memory");
+    let log = open(&disk, &LogConfig::default(), Evidence::SameBoot);
+    assert_eq!((log.log_start_offset(), log.holes().len()), (Offset::ZERO, 1));
+}
+
+#[test]
+fn a_line_from_before_the_start_fell_does_not_confirm_the_missing_offsets() {
+    let disk = MemDisk::new();
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
+    log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
+    assert!(log.lower_start_if_empty(Offset::ZERO));
+    log.append_as_leader(&batch(-1, -1, 5, 10), LeaderEpoch(0), CLIENT, NOW).expect("memory");
+    drop(log);
+    for line in [100, 250].map(Offset) {
+        let options = OpenOptions {
+            topic_id: None,
+            evidence: Evidence::SameBoot,
+            recovery_point: Offset::ZERO,
+            log_start_offset: line,
+            epochs_checksum: None,
+            now: NOW,
+        };
+        let log = Log::open(Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options).expect("opens");
+        assert_eq!(log.log_start_offset(), Offset::ZERO, "{line}");
+    }
 }
