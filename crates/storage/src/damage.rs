@@ -235,6 +235,12 @@ impl Log {
         self.disk.sync_dir(&self.dir)
     }
 
+    /// Like [`Log::sync_damage`], but fails if the disk has no room for the file.
+    pub(crate) fn store_damage(&self) -> io::Result<()> {
+        let store = |damage: &Damage| self.disk.write_atomically(&self.dir.join(DAMAGE_FILE), &damage.format());
+        self.damage.as_ref().map_or(Ok(()), store)
+    }
+
     /// Reads the file that an earlier process left. Returns false if it is empty, which is how an operator asks for a rebuild. If it
     /// is unreadable, the whole log is suspect.
     pub(crate) fn load_damage(&mut self) -> bool {

@@ -69,7 +69,8 @@ impl Log {
             tracing::warn!(dir = %self.dir.display(), checkpoint = checkpoint.0, log_start = self.log_start.0, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
         // The line may be from before the start fell, unless the epochs show a deletion beyond the unconfirmed offsets.
-        let has_fallen = self.unconfirmed_offsets().is_some_and(|gone| gone.start < first && confirmed <= gone.end);
+        let has_fallen =
+            self.unconfirmed_offsets().is_some_and(|hole| hole.start < self.log_start && confirmed <= hole.end);
         let is_explained = checkpoint.max(Offset::ZERO) >= first && !has_fallen;
         // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
         let has_moved_epochs = match epochs_start {
@@ -184,12 +185,21 @@ impl Log {
     /// A log without records and epochs cannot tell whether its leader's records below its start are those that were
     /// deleted here, or those of an unclean election. Returns whether the log now lacks them.
     #[inline]
-    pub fn lower_start_if_empty(&mut self, leader_start: Offset) -> bool {
-        let is_lower = self.is_empty_above(leader_start);
-        if is_lower {
-            self.keep_start(leader_start..self.log_start, HoleKind::Unconfirmed, "starts later than the leader's log");
-        }
-        is_lower
+    pub fn lower_start_if_empty(&mut self, leader_start: Offset) -> Result<bool, StorageError> {
+        if self.is_empty_above(leader_start) { self.lower_start(leader_start).map(|()| true) } else { Ok(false) }
+    }
+
+    /// Waits for the disk. After a crash, a log with records but without this note would keep the later start, and its followers
+    /// would delete the earlier records.
+    #[cold]
+    fn lower_start(&mut self, start: Offset) -> Result<(), StorageError> {
+        let old_start = self.log_start;
+        self.keep_start(start..old_start, HoleKind::Unconfirmed, "starts later than the leader's log");
+        self.store_damage().map_err(|error| {
+            self.log_start = old_start;
+            self.trim_damage();
+            self.failed(error)
+        })
     }
 
     #[inline]

@@ -43,19 +43,38 @@ fn a_line_from_before_the_start_fell_does_not_confirm_the_missing_offsets() {
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
-    assert!(log.lower_start_if_empty(Offset::ZERO));
+    assert!(log.lower_start_if_empty(Offset::ZERO).expect("memory"));
     log.append_as_leader(&batch(-1, -1, 5, 10), LeaderEpoch(0), CLIENT, NOW).expect("memory");
     drop(log);
-    for line in [100, 250].map(Offset) {
+    for (line, is_rebuilt) in [(100, false), (250, false), (250, true)] {
+        // A rebuild renames its segments before it changes the epochs and the note.
+        if is_rebuilt {
+            put(&disk, "00000000000000000000.log", &batch(-1, -1, 100, 10));
+        }
         let options = OpenOptions {
             topic_id: None,
             evidence: Evidence::SameBoot,
             recovery_point: Offset::ZERO,
-            log_start_offset: line,
+            log_start_offset: Offset(line),
             epochs_checksum: None,
             now: NOW,
         };
         let log = Log::open(Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options).expect("opens");
-        assert_eq!(log.log_start_offset(), Offset::ZERO, "{line}");
+        assert_eq!(log.log_start_offset(), Offset::ZERO, "{line}, {is_rebuilt}");
     }
+}
+
+#[test]
+fn a_start_falls_only_together_with_its_note_on_disk() {
+    let disk = MemDisk::new();
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    let backlog = Backlog::new(Arc::new(disk.clone()), &[]);
+    let mut log = open_on(backlog, &LogConfig::default(), Evidence::CleanShutdown, NOW);
+    log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
+    disk.plant(DIR, Op::Write, std::io::ErrorKind::StorageFull);
+    assert!(log.lower_start_if_empty(Offset::ZERO).is_err());
+    assert_eq!((log.log_start_offset(), log.holes().len()), (Offset(100), 0));
+    disk.heal();
+    assert!(log.lower_start_if_empty(Offset::ZERO).expect("memory"));
+    assert!(disk.exists(&Path::new(DIR).join("zwirn-damage")), "no worker has run the backlog");
 }

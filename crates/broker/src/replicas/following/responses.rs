@@ -190,8 +190,10 @@ impl ResponseHandler<'_> {
             self.notices.push(Notice::Truncate(key, Truncation::StartOver(start)));
             return later(backoff_ms);
         }
-        if partition.log_mut().lower_start_if_empty(log_start) {
-            self.notices.push(Notice::CheckDamage(key));
+        match partition.log_mut().lower_start_if_empty(log_start) {
+            Ok(false) => {}
+            Ok(true) => self.notices.push(Notice::CheckDamage(key)),
+            Err(error) => return self.fail_fetch(error, world),
         }
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
