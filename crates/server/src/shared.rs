@@ -275,7 +275,8 @@ impl Shared {
         let busy = sample.running + sample.queued;
         let state = &mut self.states[thread];
         (state.work, state.busy, state.idle) = (work, busy, sample.idle);
-        if thread != FIRST && busy + self.states[FIRST].busy < QUIET {
+        // The thread counts can be lowered at run time.
+        if thread != FIRST && (thread >= wanted || busy + self.states[FIRST].busy < QUIET) {
             return Some(Transfer { to: FIRST, work: u64::MAX });
         }
         if busy < BUSY {

@@ -17,6 +17,7 @@ use crate::auto_topic_creation::{AutoTopicCreation, Creator};
 use crate::effect::ConnId;
 use crate::gateway::{Destination, Gateway, Reply};
 use crate::peers::Peers;
+use crate::registration::lifecycle::State;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
@@ -129,7 +130,12 @@ fn metadata_brokers(
     let client = client.filter(|client| gateway.is_librdkafka(*client));
     let mut lists_once_more =
         |id: NodeId| client.is_some_and(|client| peers.monitors_mut().lists_once_more(id, client, call.world.now));
-    let listed = call.world.image.brokers.values().filter(|broker| !broker.fenced || lists_once_more(broker.id));
+    let brokers = &call.world.image.brokers;
+    // The last broker lists itself while it stops. After an empty list, librdkafka may never connect again.
+    let is_stopping = call.world.broker.is_some_and(|own| matches!(own.state, State::ShuttingDown | State::Released));
+    let last = (is_stopping && brokers.values().all(|broker| broker.fenced)).then_some(call.world.config.node_id);
+    let listed =
+        brokers.values().filter(|broker| !broker.fenced || Some(broker.id) == last || lists_once_more(broker.id));
     listed
         .filter_map(|broker| {
             let endpoint = broker.endpoint(listener)?;

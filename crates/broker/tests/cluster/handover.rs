@@ -168,6 +168,20 @@ fn a_stopping_leader_completes_its_batches_and_appends_no_more() {
     assert!(cluster.leader(topic) == SUCCESSOR && cluster.node(LEADER).is_none());
 }
 
+/// It has no successor that could confirm a batch whose write is still queued when the leadership ends.
+#[test]
+fn a_stopping_leader_without_followers_stores_no_batch_that_it_refuses() {
+    let (mut cluster, _) = with_topic(&[LEADER], "1");
+    let stored = cluster.segment_bytes(LEADER);
+    cluster.paused.insert(CONTROLLER);
+    stop(&mut cluster, LEADER);
+    let conn = send_batch(&mut cluster, LEADER, (0, 1), "b");
+    cluster.run(100);
+    cluster.resume(CONTROLLER);
+    assert_eq!(results(&mut cluster, conn, 3_000), [NOT_LEADER]);
+    assert!(cluster.node(LEADER).is_none() && cluster.segment_bytes(LEADER) == stored);
+}
+
 #[test]
 fn a_transaction_waits_for_the_previous_coordinator_only_while_that_may_still_answer() {
     for (freezes_early, expected_ms) in [(true, 2_500..3_500), (false, 0..300)] {

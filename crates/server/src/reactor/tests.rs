@@ -406,3 +406,15 @@ fn rotation_takes_a_connection_to_every_loop() {
     }
     fixture.expect_responses(&mut client, &[1, 2]);
 }
+
+#[test]
+fn a_busy_thread_above_the_configured_count_gives_up_its_connections() {
+    for (settings, target) in [("", None), ("num.network.threads=1\nnum.io.threads=1\n", Some(FIRST))] {
+        let mut fixture = Fixture::start(settings);
+        let waker = Arc::new(Waker::new(Poll::new().unwrap().registry(), WAKER).unwrap());
+        let (node, mut shared) = fixture.on(FIRST).cx.node.with_shared();
+        let third = shared.add_thread(waker);
+        let sample = crate::load_meter::LoadSample { running: 1.0, queued: 0.0, idle: 0.0 };
+        assert_eq!(shared.plan_transfer(third, 0, &sample, node.config()).map(|transfer| transfer.to), target);
+    }
+}

@@ -177,7 +177,7 @@ impl FetchReader<'_> {
         wait.source.update(|session| note_sent(session, &plan));
         if wait.reply.version < FetchTopic::TOPIC_ID_SINCE {
             // Only the session has the names.
-            if wait.source.inspect(|session| add_names(session, wait, &mut result, world)).is_none() {
+            if wait.source.inspect(|session| add_names(session, wait, &mut result, self.service, world)).is_none() {
                 return FetchResult::default();
             }
         }
@@ -352,7 +352,13 @@ fn note_sent(session: &mut FetchSession, plan: &FetchPlan) {
     }
 }
 
-fn add_names(session: &FetchSession, wait: &FetchWait, result: &mut FetchResult, world: &World<'_>) {
+fn add_names(
+    session: &FetchSession,
+    wait: &FetchWait,
+    result: &mut FetchResult,
+    service: ServiceState,
+    world: &World<'_>,
+) {
     for (key, _) in &result.partitions {
         result
             .names
@@ -360,9 +366,12 @@ fn add_names(session: &FetchSession, wait: &FetchWait, result: &mut FetchResult,
             .or_insert_with(|| session.name_of(key.topic_id).unwrap_or_default().to_owned());
     }
     let rights = wait.rights(world);
+    // Before the first publication this broker cannot know what exists.
+    let missing =
+        if service.is_published() { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::NotLeaderOrFollower };
     result.unknown.extend(session.missing_in_order().map(|(name, partition)| {
         let may_read = rights.may(Operation::Read, ResourceType::Topic, name);
-        let code = if may_read { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::TopicAuthorizationFailed };
+        let code = if may_read { missing } else { ErrorCode::TopicAuthorizationFailed };
         (name.to_owned(), partition, code)
     }));
 }

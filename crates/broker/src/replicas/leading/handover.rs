@@ -125,11 +125,11 @@ impl Handovers {
         self.drain_offsets = table.leaders().map(|(key, p)| (key, p.log().end_offset())).collect();
     }
 
-    /// Returns whether every batch from before the pause is committed or cannot be committed by this broker.
+    /// Returns whether every batch from before the pause is written, and is committed or cannot be committed by this broker.
     pub fn poll_drain(&mut self, table: &ReplicaTable) -> bool {
         self.drain_offsets.retain(|(key, end)| {
-            let partition = table.partition(*key);
-            partition.is_some_and(|p| p.is_replicated(*end).is_none() && !p.is_under_min_isr())
+            let can_commit = |p: &Partition| p.is_replicated(*end).is_none() && !p.is_under_min_isr();
+            table.partition(*key).is_some_and(|p| p.flush_outcome(*end).is_none() || can_commit(&p))
         });
         self.drain_offsets.is_empty()
     }
@@ -144,12 +144,13 @@ impl Handovers {
             return None;
         }
         let pause_until_ms = self.pause_until_ms;
-        if let Some(partition) = table.partition(key).filter(|p| p.is_leader()) {
+        if table.partition(key).is_some_and(|p| p.is_leader()) {
             if table.get(key).is_some_and(|replica| replica.is_congested()) {
                 return Some(HoldReason::Congestion);
             }
+            // A leader without followers pauses too, because no successor could answer for its queued writes.
             let is_paused = pause_until_ms.is_some_and(|until_ms| world.now.mono_ms < until_ms);
-            return (is_paused && partition.state().isr.len() > 1).then_some(HoldReason::Handover);
+            return is_paused.then_some(HoldReason::Handover);
         }
         if let Some(check) = self.checks.get(&key) {
             let reason = if check.last_epoch.is_some() { HoldReason::Handover } else { HoldReason::Takeover };
