@@ -93,7 +93,7 @@ fn delete_records(
     replicas: &mut Replicas,
     moves: &mut Vec<OffsetMove>,
 ) -> Result<(PartitionKey, Offset, Offset), ErrorCode> {
-    let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let key = replicas.key_of(topic, partition, call.world.image)?;
     if INTERNAL_TOPICS.contains(&topic) {
         return Err(ErrorCode::InvalidTopicException);
     }

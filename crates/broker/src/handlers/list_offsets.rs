@@ -151,7 +151,7 @@ fn offset_for(
         ..-6 => return Err(ErrorCode::UnsupportedVersion),
         _ => {}
     }
-    let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let key = replicas.key_of(topic, partition, call.world.image)?;
     let partition = replicas.get(key).ok_or_else(|| replicas.missing(key, false, call.world.image))?;
     let found = || match searched.get(&key) {
         Some(Ok(ReadAnswer::Offset(found))) => Ok(*found),

@@ -27,16 +27,10 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &
         let answer = |p: &protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderPartition| {
             let mut out =
                 EpochEndOffset { partition: p.partition, leader_epoch: -1, end_offset: -1, ..Default::default() };
-            let key = call.world.image.partition_key(&topic.topic, p.partition);
-            let found = match key {
-                None => Err(ErrorCode::UnknownTopicOrPartition),
-                Some(key) => match replicas.get(key) {
-                    None => Err(replicas.missing(key, false, call.world.image)),
-                    Some(partition) => {
-                        partition.end_offset_for_epoch(LeaderEpoch(p.current_leader_epoch), LeaderEpoch(p.leader_epoch))
-                    }
-                },
-            };
+            let found = replicas.key_of(&topic.topic, p.partition, call.world.image).and_then(|key| {
+                let partition = replicas.get(key).ok_or_else(|| replicas.missing(key, false, call.world.image))?;
+                partition.end_offset_for_epoch(LeaderEpoch(p.current_leader_epoch), LeaderEpoch(p.leader_epoch))
+            });
             match found {
                 Ok(Some(end)) => (out.leader_epoch, out.end_offset) = (end.epoch.0, end.end_offset.0),
                 Ok(None) => {}

@@ -364,6 +364,7 @@ pub(crate) fn describe_producers(
             (None, _) => match topic_name_error(topic) {
                 Some(why) => (ErrorCode::InvalidTopicException, Some(why)),
                 None if !may_read => (ErrorCode::TopicAuthorizationFailed, Some(NOT_AUTHORIZED.to_owned())),
+                None if !replicas.is_published() => (ErrorCode::NotLeaderOrFollower, None),
                 None => (ErrorCode::UnknownTopicOrPartition, Some(NO_SUCH_TOPIC.to_owned())),
             },
             (Some(key), None) => (replicas.missing(key, false, call.world.image), None),

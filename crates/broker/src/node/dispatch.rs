@@ -204,6 +204,7 @@ impl Node {
                 streams_groups::update_topology_description(call, body, replicas)
             }
             ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators, gateway),
+            ApiKey::ListGroups if !replicas.is_published() => refuse_listing(cx, body),
             ApiKey::ListGroups => groups::list_groups(call, body, coordinators, gateway),
             ApiKey::DeleteGroups => groups::delete_groups(call, body, coordinators),
             ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators, gateway, holds),
@@ -277,6 +278,7 @@ impl Node {
             }
             ApiKey::DescribeCluster => self.describe_cluster(cx, body, now),
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
+            ApiKey::ListTransactions if !replicas.is_published() => refuse_listing(cx, body),
             ApiKey::ListTransactions => match transactions::list_transactions(call, body, &self.coordinators, gateway)?
             {
                 Ok(reply) => Ok(reply),
@@ -351,4 +353,9 @@ impl Node {
             _ => controller::handle(call, body, access),
         }
     }
+}
+
+/// A broker that starts or stops has no coordinator shards, and an empty list would pass for a complete one.
+fn refuse_listing(cx: &Context, body: &[u8]) -> Handled {
+    cx.reply.refuse_raw(body, ErrorCode::CoordinatorNotAvailable, None)
 }

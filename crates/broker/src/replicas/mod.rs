@@ -538,6 +538,10 @@ impl Replicas {
         assert!(moving.eq(self.futures.keys()), "exactly the future replicas are scheduled");
     }
 
+    pub fn key_of(&self, topic: &str, partition: i32, image: &MetadataImage) -> Result<PartitionKey, ErrorCode> {
+        image.partition_key(topic, partition).ok_or_else(|| self.service.unknown_partition_error())
+    }
+
     pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage) -> ErrorCode {
         self.table.missing(key, by_id, image, self.service)
     }

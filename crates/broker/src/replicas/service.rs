@@ -1,5 +1,7 @@
 //! Tracks whether this broker serves its partitions.
 
+use protocol::error::ErrorCode;
+
 #[derive(Clone, Copy, Default)]
 pub(super) struct ServiceState {
     is_published: bool,
@@ -17,6 +19,11 @@ impl ServiceState {
     /// Unlike [`ServiceState::is_published`], this stays true during shutdown.
     pub fn was_published(&self) -> bool {
         self.was_published
+    }
+
+    /// Before the first publication this broker cannot know what exists, so the client should try another one.
+    pub fn unknown_partition_error(&self) -> ErrorCode {
+        if self.is_published { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::NotLeaderOrFollower }
     }
 
     /// The node is stopping because of a failure.

@@ -183,6 +183,19 @@ fn a_stopping_leader_without_followers_stores_no_batch_that_it_refuses() {
 }
 
 #[test]
+fn a_broker_without_metadata_calls_no_topic_unknown_and_lists_no_groups() {
+    let (mut cluster, _) = with_topic(&[LEADER], "1");
+    cluster.kill(LEADER);
+    cluster.paused.insert(CONTROLLER);
+    cluster.start(LEADER);
+    cluster.run(100);
+    assert_eq!(cluster.delete_records(LEADER, "unknown", 0).0, NOT_LEADER);
+    let bytes = cluster.ask(LEADER, ApiKey::ListGroups, 4, &ListGroupsRequest::default());
+    let (_, response) = decode_response::<ListGroupsRequest<'_>>(&bytes, 4).expect("decodes");
+    assert_eq!(ErrorCode::from_i16(response.error_code), ErrorCode::CoordinatorNotAvailable);
+}
+
+#[test]
 fn a_transaction_waits_for_the_previous_coordinator_only_while_that_may_still_answer() {
     for (freezes_early, expected_ms) in [(true, 2_500..3_500), (false, 0..300)] {
         let mut cluster = brokers();

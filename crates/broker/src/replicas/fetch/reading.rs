@@ -366,12 +366,9 @@ fn add_names(
             .or_insert_with(|| session.name_of(key.topic_id).unwrap_or_default().to_owned());
     }
     let rights = wait.rights(world);
-    // Before the first publication this broker cannot know what exists.
-    let missing =
-        if service.is_published() { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::NotLeaderOrFollower };
     result.unknown.extend(session.missing_in_order().map(|(name, partition)| {
         let may_read = rights.may(Operation::Read, ResourceType::Topic, name);
-        let code = if may_read { missing } else { ErrorCode::TopicAuthorizationFailed };
+        let code = if may_read { service.unknown_partition_error() } else { ErrorCode::TopicAuthorizationFailed };
         (name.to_owned(), partition, code)
     }));
 }
