@@ -113,6 +113,8 @@ pub struct Partition {
     /// The uncommitted records below this offset may have been acknowledged. They were produced without `acks=all`, or in an
     /// earlier leader epoch.
     early_ack_end: Offset,
+    /// The partition has had no leader since this replica led it as its only in-sync replica (rule 19).
+    was_sole_leader: bool,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
@@ -155,6 +157,7 @@ impl Partition {
             copied_end: None,
             may_have_last_copy: false,
             early_ack_end: Offset::NONE,
+            was_sole_leader: false,
             blank_epoch: LeaderEpoch(0),
             state,
             role: Role::Idle,
@@ -283,6 +286,9 @@ impl Partition {
         let same_epoch = new.leader_epoch == self.state.leader_epoch;
         let was_leader = self.is_leader();
         let is_newer = new.partition_epoch > self.state.partition_epoch;
+        // A skipped epoch may have had another leader.
+        let is_next = same_epoch || new.leader_epoch.0 == self.state.leader_epoch.0.wrapping_add(1);
+        self.was_sole_leader = self.commits_alone() && new.leader.is_none() && is_next;
         let before = std::mem::replace(&mut self.state, new);
         if !same_epoch {
             self.early_ack_end = self.log.end_offset();
@@ -321,7 +327,7 @@ impl Partition {
         let copied_ends = remaining.iter().filter_map(|id| self.follower_offsets(*id)).map(|offsets| offsets.end);
         let copied_end = copied_ends.fold(self.high_watermark, Offset::max);
         let has_head = remaining.iter().any(|id| self.may_be_short(*id, now));
-        self.role = Role::Idle;
+        (self.role, self.was_sole_leader) = (Role::Idle, false);
         self.may_have_last_copy |= has_head || (self.may_be_ahead_of_leader && self.log.size_bytes() > 0);
         let has_tail = std::mem::replace(&mut self.early_ack_end, Offset::NONE) > copied_end;
         (has_tail && !self.may_have_last_copy).then_some(copied_end)
@@ -415,11 +421,20 @@ impl Partition {
         self.log.begin_verification(producer, sequence, has_own_epoch, now)
     }
 
+    /// Whether no other replica can be elected in this one's place, so that its own writes decide the waiting batches.
+    pub fn commits_alone(&self) -> bool {
+        match &self.role {
+            Role::Leader(leader) => self.state.isr == [self.local] && leader.pending.is_none(),
+            _ => self.was_sole_leader,
+        }
+    }
+
     /// The result of an acks=all write that ends at `offset`, or `None` while it has to wait for
     /// replication.
     pub fn is_replicated(&self, offset: Offset) -> Option<ErrorCode> {
         if !self.is_leader() {
-            return Some(ErrorCode::NotLeaderOrFollower);
+            let needs_followers = self.effective_min_isr() > 1;
+            return if needs_followers { Some(ErrorCode::NotLeaderOrFollower) } else { self.flush_outcome(offset) };
         }
         if self.high_watermark >= offset || self.settings.planted.acknowledge_before_replication.is_on() {
             let enough = !self.is_under_min_isr();
@@ -431,7 +446,7 @@ impl Partition {
     /// The result of an acks=1 write that ends at `offset`, or `None` while it waits for its write or, with
     /// `flush.messages`, for a flush.
     pub fn flush_outcome(&self, offset: Offset) -> Option<ErrorCode> {
-        match self.is_leader() {
+        match self.is_leader() || self.was_sole_leader {
             true => (self.log.ackable_end() >= offset).then_some(ErrorCode::None),
             false => Some(ErrorCode::NotLeaderOrFollower),
         }

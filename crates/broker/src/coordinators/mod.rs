@@ -186,7 +186,7 @@ impl Coordinators {
         replicas: &mut Replicas,
         world: &World<'_>,
     ) -> Result<(PartitionKey, Offset), ErrorCode> {
-        let key = world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        let key = replicas.key_of(topic, partition, world.image)?;
         let appended = if topic == OFFSETS_TOPIC {
             // The group coordinator must see the marker in log order.
             self.groups.runtime.end_transaction(partition, end, replicas, world.now)

@@ -45,7 +45,7 @@ pub(crate) fn handle(
         let may_read = rights.may(Operation::Read, ResourceType::Group, &request.group_id);
         (!may_read).then_some(ErrorCode::GroupAuthorizationFailed)
     };
-    if let Some(code) = denied {
+    if let Some(code) = denied.or((!replicas.is_published()).then_some(ErrorCode::NotCoordinator)) {
         return Ok(refuse(call, &request, code));
     }
     if let Some(refusal) = refuse_at_limit(call, &request, coordinators, gateway) {

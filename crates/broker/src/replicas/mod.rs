@@ -555,7 +555,7 @@ impl Replicas {
     }
 
     pub fn has_unresolved_batches(&self) -> bool {
-        self.handovers.has_unresolved_batches(&self.purgatory)
+        self.handovers.has_unresolved_batches(&self.table, &self.purgatory)
     }
 
     /// Stops serving requests and writing to replicas.

@@ -168,7 +168,6 @@ fn a_stopping_leader_completes_its_batches_and_appends_no_more() {
     assert!(cluster.leader(topic) == SUCCESSOR && cluster.node(LEADER).is_none());
 }
 
-/// It has no successor that could confirm a batch whose write is still queued when the leadership ends.
 #[test]
 fn a_stopping_leader_without_followers_stores_no_batch_that_it_refuses() {
     let (mut cluster, _) = with_topic(&[LEADER], "1");
@@ -183,15 +182,31 @@ fn a_stopping_leader_without_followers_stores_no_batch_that_it_refuses() {
 }
 
 #[test]
-fn a_broker_without_metadata_calls_no_topic_unknown_and_lists_no_groups() {
+fn a_stopping_leader_without_followers_acknowledges_a_batch_that_its_slow_disk_stores() {
+    let mut cluster = Cluster::new(1);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("flush.messages", "1")]);
+    assert_eq!(cluster.produce(1, topic, "a").0, OK);
+    cluster.hang_disk(1, "/data/t-0");
+    let conn = send_batch(&mut cluster, 1, (0, 0), "b");
+    stop(&mut cluster, 1);
+    assert_eq!(results(&mut cluster, conn, 5_000), []);
+    assert!(!cluster.partition(topic, 0).image.has_leader());
+    cluster.release_disks();
+    assert_eq!(results(&mut cluster, conn, 3_000), [OK]);
+    assert!(cluster.node(1).is_none());
+}
+
+#[test]
+fn a_broker_without_metadata_calls_no_topic_unknown_and_refuses_to_list_transactions() {
     let (mut cluster, _) = with_topic(&[LEADER], "1");
     cluster.kill(LEADER);
     cluster.paused.insert(CONTROLLER);
     cluster.start(LEADER);
     cluster.run(100);
     assert_eq!(cluster.delete_records(LEADER, "unknown", 0).0, NOT_LEADER);
-    let bytes = cluster.ask(LEADER, ApiKey::ListGroups, 4, &ListGroupsRequest::default());
-    let (_, response) = decode_response::<ListGroupsRequest<'_>>(&bytes, 4).expect("decodes");
+    let bytes = cluster.ask(LEADER, ApiKey::ListTransactions, 0, &ListTransactionsRequest::default());
+    let (_, response) = decode_response::<ListTransactionsRequest<'_>>(&bytes, 0).expect("decodes");
     assert_eq!(ErrorCode::from_i16(response.error_code), ErrorCode::CoordinatorNotAvailable);
 }
 

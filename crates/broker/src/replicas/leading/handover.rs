@@ -1,4 +1,4 @@
-//! Leader handover (rules 18 to 20): a producer gets no error for a batch that stays in the log, unless a limit below expires.
+//! Leader handover (rules 18 to 20): a producer gets no error for a batch that stays in the log, unless a wait times out.
 //!
 //! DIFFERS: a Kafka leader that is replaced answers every waiting produce request with NOT_LEADER_OR_FOLLOWER, although
 //! the successor usually has the batch. The retry stores it twice if the producer is not idempotent or bumps its epoch.
@@ -134,9 +134,10 @@ impl Handovers {
         self.drain_offsets.is_empty()
     }
 
-    /// Returns whether a producer waits for a successor's answer.
-    pub fn has_unresolved_batches(&self, purgatory: &Purgatory) -> bool {
-        self.checks.keys().any(|key| purgatory.has_waiting_produces(*key))
+    /// Returns whether a producer waits for a successor's answer, or for the write of a replica that has no successor.
+    pub fn has_unresolved_batches(&self, table: &ReplicaTable, purgatory: &Purgatory) -> bool {
+        let alone = table.iter().filter(|(_, replica)| replica.partition.commits_alone()).map(|(key, _)| key);
+        self.checks.keys().chain(alone).any(|key| purgatory.has_waiting_produces(*key))
     }
 
     pub fn hold_reason(&self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) -> Option<HoldReason> {
@@ -148,7 +149,6 @@ impl Handovers {
             if table.get(key).is_some_and(|replica| replica.is_congested()) {
                 return Some(HoldReason::Congestion);
             }
-            // A leader without followers pauses too, because no successor could answer for its queued writes.
             let is_paused = pause_until_ms.is_some_and(|until_ms| world.now.mono_ms < until_ms);
             return is_paused.then_some(HoldReason::Handover);
         }
