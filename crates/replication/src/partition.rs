@@ -58,6 +58,8 @@ pub struct Settings {
 pub struct PartitionState {
     pub replicas: Vec<NodeId>,
     pub isr: Vec<NodeId>,
+    /// The eligible leader replicas (KIP-966).
+    pub elr: Vec<NodeId>,
     /// The replicas that a running reassignment adds.
     pub adding: Vec<NodeId>,
     pub leader: Option<NodeId>,
@@ -113,7 +115,7 @@ pub struct Partition {
     /// The uncommitted records below this offset may have been acknowledged. They were produced without `acks=all`, or in an
     /// earlier leader epoch.
     early_ack_end: Offset,
-    /// The partition has had no leader since this replica led it as its only in-sync replica (rule 19).
+    /// The partition has had no leader since this replica led it, and no other replica can be elected cleanly (rule 19).
     was_sole_leader: bool,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
@@ -136,6 +138,7 @@ impl Partition {
         let state = PartitionState {
             replicas: Vec::new(),
             isr: Vec::new(),
+            elr: Vec::new(),
             adding: Vec::new(),
             leader: None,
             leader_epoch: LeaderEpoch::NONE,
@@ -288,7 +291,8 @@ impl Partition {
         let is_newer = new.partition_epoch > self.state.partition_epoch;
         // A skipped epoch may have had another leader.
         let is_next = same_epoch || new.leader_epoch.0 == self.state.leader_epoch.0.wrapping_add(1);
-        self.was_sole_leader = self.commits_alone() && new.leader.is_none() && is_next;
+        let is_only_candidate = new.isr.iter().chain(&new.elr).eq([&self.local]);
+        self.was_sole_leader = self.answers_producers() && new.leader.is_none() && is_next && is_only_candidate;
         let before = std::mem::replace(&mut self.state, new);
         if !same_epoch {
             self.early_ack_end = self.log.end_offset();
@@ -421,12 +425,9 @@ impl Partition {
         self.log.begin_verification(producer, sequence, has_own_epoch, now)
     }
 
-    /// Whether no other replica can be elected in this one's place, so that its own writes decide the waiting batches.
-    pub fn commits_alone(&self) -> bool {
-        match &self.role {
-            Role::Leader(leader) => self.state.isr == [self.local] && leader.pending.is_none(),
-            _ => self.was_sole_leader,
-        }
+    /// Whether this replica can still acknowledge the batches that it has appended.
+    pub fn answers_producers(&self) -> bool {
+        self.is_leader() || self.was_sole_leader
     }
 
     /// The result of an acks=all write that ends at `offset`, or `None` while it has to wait for
@@ -446,7 +447,7 @@ impl Partition {
     /// The result of an acks=1 write that ends at `offset`, or `None` while it waits for its write or, with
     /// `flush.messages`, for a flush.
     pub fn flush_outcome(&self, offset: Offset) -> Option<ErrorCode> {
-        match self.is_leader() || self.was_sole_leader {
+        match self.answers_producers() {
             true => (self.log.ackable_end() >= offset).then_some(ErrorCode::None),
             false => Some(ErrorCode::NotLeaderOrFollower),
         }

@@ -39,6 +39,7 @@ fn state(leader: i32, leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> P
     PartitionState {
         replicas: NodeId::from_wire(&[1, 2, 3]),
         isr: NodeId::from_wire(isr),
+        elr: Vec::new(),
         adding: Vec::new(),
         leader: Some(NodeId(leader)),
         leader_epoch: LeaderEpoch(leader_epoch),
@@ -91,6 +92,33 @@ fn fetch(leader: &mut Partition, follower: &mut Partition, id: i32, broker_epoch
     leader.check();
     follower.check();
     None
+}
+
+#[test]
+fn a_former_leader_acknowledges_its_batches_only_while_nobody_else_can_be_elected() {
+    const OK: ErrorCode = ErrorCode::None;
+    const REFUSED: ErrorCode = ErrorCode::NotLeaderOrFollower;
+    // The results are those of acks=1 and acks=all.
+    for (min_isr, elr, leader_epoch, results) in [
+        (1, &[1][..], 1, [OK, OK]),
+        (2, &[1], 1, [OK, REFUSED]),
+        (2, &[1, 2], 1, [REFUSED, REFUSED]),
+        (1, &[], 1, [REFUSED, REFUSED]),
+        (1, &[1], 3, [REFUSED, REFUSED]),
+    ] {
+        let mut one = replica(1, min_isr);
+        one.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
+        assert_eq!(append(&mut one, "a", at(1)), Ok(Offset(0)));
+        let leaderless = PartitionState { leader: None, elr: NodeId::from_wire(elr), ..state(1, leader_epoch, 2, &[]) };
+        one.apply(leaderless, at(2)).expect("a memory disk");
+        assert_eq!(
+            [one.flush_outcome(Offset(1)), one.is_replicated(Offset(1))],
+            results.map(Some),
+            "{min_isr} {elr:?}"
+        );
+        one.apply(state(2, 4, 3, &[2]), at(3)).expect("a memory disk");
+        assert_eq!(one.flush_outcome(Offset(1)), Some(REFUSED));
+    }
 }
 
 #[test]

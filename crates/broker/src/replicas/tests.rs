@@ -59,6 +59,7 @@ pub(super) fn table(config: &NodeConfig, isrs: &[&[i32]]) -> ReplicaTable {
         let state = PartitionState {
             replicas: NodeId::from_wire(isr),
             isr: NodeId::from_wire(isr),
+            elr: Vec::new(),
             adding: Vec::new(),
             leader: Some(NodeId(1)),
             leader_epoch: LeaderEpoch(0),

@@ -134,10 +134,11 @@ impl Handovers {
         self.drain_offsets.is_empty()
     }
 
-    /// Returns whether a producer waits for a successor's answer, or for the write of a replica that has no successor.
+    /// Returns whether a producer waits for a successor's answer or for this broker's. A full disk ends the wait for the latter.
     pub fn has_unresolved_batches(&self, table: &ReplicaTable, purgatory: &Purgatory) -> bool {
-        let alone = table.iter().filter(|(_, replica)| replica.partition.commits_alone()).map(|(key, _)| key);
-        self.checks.keys().chain(alone).any(|key| purgatory.has_waiting_produces(*key))
+        let can_answer = |p: &Partition| p.answers_producers() && !p.log().has_blocked_writes();
+        let own = table.iter().filter(|(_, replica)| can_answer(&replica.partition)).map(|(key, _)| key);
+        self.checks.keys().chain(own).any(|key| purgatory.has_waiting_produces(*key))
     }
 
     pub fn hold_reason(&self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) -> Option<HoldReason> {

@@ -550,6 +550,7 @@ fn committed_state(state: &image::Partition) -> PartitionState {
     PartitionState {
         replicas: state.replicas.clone(),
         isr: state.isr.clone(),
+        elr: state.elr.clone(),
         adding: state.adding.clone(),
         leader: state.has_leader().then_some(state.leader),
         leader_epoch: state.leader_epoch,
