@@ -4,6 +4,8 @@
 const { Kafka, logLevel } = require("kafkajs");
 
 const PAUSE_MS = 10;
+// KafkaJS makes a request of every send, so its queue would grow without bound while a broker needs longer than the pause.
+const SENDS_MAX = 10;
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 const say = (started, error) => console.log(error ? "lost" : "beat", started, Date.now(), error ? String(error) : "");
@@ -29,9 +31,13 @@ module.exports = async ({ bootstrap, name, topic, partitions, deed }) => {
   if (deed === "produce") {
     const producer = kafka.producer();
     await producer.connect();
+    let sends = 0;
     for (let i = 0; ; i++, await sleep(PAUSE_MS)) {
+      if (sends === SENDS_MAX) continue;
       const started = Date.now();
-      producer.send({ topic, messages: messages(i) }).then(() => say(started), (error) => say(started, error));
+      const end = (error) => { sends--; say(started, error); };
+      sends++;
+      producer.send({ topic, messages: messages(i) }).then(() => end(), end);
     }
   } else if (deed === "commit") {
     const consumer = kafka.consumer({ groupId: name });
@@ -44,16 +50,26 @@ module.exports = async ({ bootstrap, name, topic, partitions, deed }) => {
       await untilDone(() => consumer.commitOffsets([{ topic, partition: 0, offset: String(i) }]));
     }
   } else {
-    const producer = kafka.producer({ transactionalId: name, idempotent: true, maxInFlightRequests: 1 });
-    await producer.connect();
+    const connect = async () => {
+      const producer = kafka.producer({ transactionalId: name, idempotent: true, maxInFlightRequests: 1 });
+      await producer.connect();
+      return producer;
+    };
+    let producer = null;
     for (let i = 0; ; i++, await sleep(PAUSE_MS)) {
       await untilDone(async () => {
-        const transaction = await producer.transaction();
+        producer ??= await connect();
+        let transaction = null;
         try {
+          transaction = await producer.transaction();
           await transaction.send({ topic, messages: messages(i) });
           await transaction.commit();
         } catch (error) {
-          await transaction.abort();
+          // A producer whose commit or abort has failed refuses every later transaction.
+          await transaction?.abort().catch(() => {
+            producer.disconnect().catch(console.error);
+            producer = null;
+          });
           throw error;
         }
       });

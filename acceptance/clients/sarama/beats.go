@@ -25,10 +25,14 @@ func beats() error {
 	case "commit":
 		c.Consumer.Offsets.AutoCommit.Enable = false
 		group, err := sarama.NewConsumerGroup(servers(), name, c)
-		for err == nil {
-			err = group.Consume(context.Background(), []string{args["topic"]}, committer{})
+		if err != nil {
+			return err
 		}
-		return err
+		for ; ; time.Sleep(pause) {
+			if err := group.Consume(context.Background(), []string{args["topic"]}, committer{}); err != nil {
+				fmt.Fprintln(os.Stderr, "again:", err)
+			}
+		}
 	default:
 		c.Producer.Idempotent = true
 		c.Net.MaxOpenRequests = 1
@@ -114,6 +118,13 @@ func beatTransactions(c *sarama.Config) error {
 			time.Sleep(pause)
 			if producer.TxnStatus()&sarama.ProducerTxnFlagInError != 0 {
 				_ = producer.AbortTxn()
+			}
+			// A producer whose commit or abort has failed refuses every later transaction.
+			if producer.TxnStatus()&sarama.ProducerTxnFlagReady == 0 {
+				if fresh, err := sarama.NewSyncProducer(servers(), c); err == nil {
+					go producer.Close()
+					producer = fresh
+				}
 			}
 		}
 		say(started, nil)

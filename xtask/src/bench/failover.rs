@@ -60,11 +60,14 @@ pub struct Worker {
 pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
     let options = parse(args)?;
     let env = super::environment(root)?;
+    if options.sides.contains(&Side::Kafka) {
+        env.kafka.as_ref().map_err(|why| format!("Apache Kafka is missing: {why}"))?;
+    }
     let mut programs = Vec::new();
     for client in &options.clients {
         match clients::program(root, &env, client) {
             Ok(program) => programs.push((client.clone(), program)),
-            Err(clients::Failure::Skipped(why)) => println!("{client}: skipped: {why}"),
+            Err(clients::Failure::Skipped(why)) => return Err(format!("{client}: {why}; --clients selects others")),
             Err(clients::Failure::Failed(why)) => return Err(format!("{client}: {why}")),
         }
     }
@@ -76,7 +79,12 @@ pub fn run(root: &Path, args: &[&str]) -> Result<Vec<Table>, String> {
             for side in &options.sides {
                 let leg = Leg { env: &env, side: *side, deed, partitions: *partitions };
                 let kills = if *side == Side::Kafka { options.kafka_kills } else { options.kills };
-                table.add(side.name(), leg.run(&programs, kills)?);
+                match leg.run(&programs, kills) {
+                    Ok(figures) => table.add(side.name(), figures),
+                    // Three cold JVMs and six clients can overload a small machine.
+                    Err(why) if *side == Side::Kafka => println!("    {why}; these cells stay empty"),
+                    Err(why) => return Err(why),
+                }
             }
         }
     }

@@ -41,7 +41,7 @@ impl Run {
         Ok(Run {
             command: [&["cargo xtask bench"], args].concat().join(" "),
             date: process::output(date)?.trim().to_owned(),
-            build: this_build(),
+            build: this_build()?,
             machine: this_machine()?,
         })
     }
@@ -72,19 +72,25 @@ fn this_machine() -> Result<String, String> {
     ))
 }
 
-/// Names the last commit that changed the binary's sources.
-fn this_build() -> String {
+/// Names the last commit that changed the binary's sources. A binary from elsewhere has only its checksum.
+fn this_build() -> Result<String, String> {
+    if let Some(binary) = std::env::var_os("ZWIRN_BINARY") {
+        let mut cksum = Command::new("cksum");
+        cksum.arg(binary);
+        let output = process::output(cksum)?;
+        return Ok(format!("a binary whose `cksum` is {}", output.split(' ').next().unwrap_or_default()));
+    }
     let git = |args: &[&str]| {
         let mut git = Command::new("git");
         git.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).args(args).args(["--", "crates", "Cargo.*"]);
         process::output(git).map(|text| text.trim().to_owned())
     };
     let (commit, changes) = (git(&["log", "-1", "--format=%h", "--abbrev=8"]), git(&["status", "--porcelain"]));
-    match (std::env::var_os("ZWIRN_BINARY"), commit, changes) {
-        (None, Ok(commit), Ok(changes)) if changes.is_empty() => format!("commit {commit}"),
-        (None, Ok(commit), Ok(_)) => format!("commit {commit} with local changes"),
+    Ok(match (commit, changes) {
+        (Ok(commit), Ok(changes)) if changes.is_empty() => format!("commit {commit}"),
+        (Ok(commit), Ok(_)) => format!("commit {commit} with local changes"),
         _ => "unknown sources".to_owned(),
-    }
+    })
 }
 
 impl Results {
