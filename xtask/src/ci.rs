@@ -20,6 +20,14 @@ const USAGE: &str =
 /// Each seed takes about a second.
 const SIMULATOR_SEEDS: &str = "100";
 
+/// The seeds that once failed.
+const FIXED_SEEDS: &[&str] = &[
+    "119442",   // A follower of the quorum has to truncate while a sync is pending.
+    "411210",   // A damaged batch follows a compaction gap that its source does not have.
+    "10072037", // The replicas' agreed retention needs an age check that this broker's own would skip.
+    "8995034",  // An empty follower lowers its start, and must not wait for the disk.
+];
+
 /// The stages that need only Rust and a C compiler, and take a few minutes together once everything is built.
 #[rustfmt::skip]
 const QUICK: &[&str] = &[
@@ -55,12 +63,7 @@ fn computing() -> Vec<Stage> {
             {
                 simulate(root, &["--workload", workload, "--seeds", seeds])?;
             }
-            // A follower of the quorum has to truncate while a sync is pending.
-            simulate(root, &["--seed", "119442"])?;
-            // A damaged batch follows a compaction gap that its source does not have.
-            simulate(root, &["--seed", "411210"])?;
-            // The replicas' agreed retention needs an age check that this broker's own would skip.
-            simulate(root, &["--seed", "10072037"])?;
+            FIXED_SEEDS.iter().try_for_each(|seed| simulate(root, &["--seed", seed]))?;
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),

@@ -10,6 +10,7 @@ use std::ops::Range;
 use protocol::{LeaderEpoch, Offset};
 
 use crate::Log;
+use crate::disk::Receipt;
 use crate::disposal::SideFiles;
 use crate::log::StorageError;
 use crate::rebuild::PeerMarker;
@@ -235,10 +236,12 @@ impl Log {
         self.disk.sync_dir(&self.dir)
     }
 
-    /// Like [`Log::sync_damage`], but fails if the disk has no room for the file.
-    pub(crate) fn store_damage(&self) -> io::Result<()> {
-        let store = |damage: &Damage| self.disk.write_atomically(&self.dir.join(DAMAGE_FILE), &damage.format());
-        self.damage.as_ref().map_or(Ok(()), store)
+    /// Queues a durable write of the damage, if there is any.
+    pub(crate) fn store_damage_later(&self) -> Option<Receipt> {
+        let (bytes, receipt) = (self.damage.as_ref()?.format(), Receipt::default());
+        // The receipt shows a failure.
+        let _ = self.disk.store_later(&self.dir.join(DAMAGE_FILE), bytes, receipt.clone());
+        Some(receipt)
     }
 
     /// Reads the file that an earlier process left. Returns false if it is empty, which is how an operator asks for a rebuild. If it

@@ -10,11 +10,13 @@
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::disposal::{Permit, SideFiles};
 
 pub type DiskRef = Arc<dyn Disk>;
+/// Whether [`Disk::store_later`] has stored its file. It is empty until the attempt has ended.
+pub type Receipt = Arc<OnceLock<bool>>;
 pub type FileRef = Arc<dyn DiskFile>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +113,13 @@ pub trait Disk: Send + Sync {
     /// stay after a crash, so use this only for files that recovery validates.
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         unless_missing(crate::checkpoint::replace_unless_full(self, path, &bytes))
+    }
+
+    /// Replaces a file durably. A full disk is no error, and shows only in the receipt.
+    fn store_later(&self, path: &Path, bytes: Vec<u8>, receipt: Receipt) -> io::Result<()> {
+        let result = self.write_atomically(path, &bytes);
+        let _ = receipt.set(result.is_ok());
+        unless_missing(result).or_else(|error| if crate::checkpoint::is_full(&error) { Ok(()) } else { Err(error) })
     }
 
     fn remove_file_later(&self, path: &Path, permit: Permit) -> io::Result<()> {

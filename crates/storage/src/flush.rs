@@ -12,7 +12,7 @@ use protocol::wire::Uuid;
 use crate::backlog::{Lane, Swap};
 use crate::checkpoint::{is_full, replace_unless_full};
 use crate::damage::DAMAGE_FILE;
-use crate::disk::{DiskRef, FileRef, OpenMode, unless_missing};
+use crate::disk::{DiskRef, FileRef, OpenMode, Receipt, unless_missing};
 use crate::disposal::{SideFiles, TailCut};
 use crate::recovery::PARTITION_METADATA;
 use crate::segment::{FILE_SUFFIXES, file_name};
@@ -34,6 +34,8 @@ pub(crate) struct FlushProgress {
     is_recovery_point_doubtful: bool,
     /// The next flush waits for this swap. Until then only flushed records are acknowledged, as with `flush.messages=1`.
     pub swap: Option<Arc<Swap>>,
+    /// See [`Log::poll_lowered_start`].
+    pub lowered_start: Option<Receipt>,
 }
 
 pub struct FlushWork {

@@ -60,7 +60,7 @@ pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, Dama
 pub use cold::{COPY_BYTES_MAX, ColdRead, LoadedRecords, ReadAnswer, ReadWork, RecordQuery};
 pub use config::{AgreedRetention, LogConfig, TimestampType};
 pub use damage::{Damage, concerns_one_file};
-pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode};
+pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode, Receipt};
 pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};
 pub use export::{EarlierTransactions, ExportedBatches, ExportedSegment, SegmentExport};
 pub use flush::FlushWork;

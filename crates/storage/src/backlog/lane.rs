@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use super::swap::{Step, Swap};
 use crate::checkpoint::is_full;
-use crate::disk::{Disk, DiskRef, NameFilter};
+use crate::disk::{Disk, DiskRef, NameFilter, Receipt};
 use crate::disposal::Permit;
 use crate::log::StorageError;
 use crate::paths::is_within;
@@ -26,6 +26,8 @@ pub(super) enum Change {
     Replace {
         path: PathBuf,
         bytes: Vec<u8>,
+        /// The file is synced if a caller waits for it.
+        receipt: Option<Receipt>,
     },
     RemoveFile(PathBuf, Permit),
     RemoveDir(PathBuf, Permit),
@@ -101,7 +103,10 @@ impl Change {
     fn execute(&self, disk: &dyn Disk) -> io::Result<()> {
         match self {
             Change::Rename { from, to, permit } => disk.rename_later(from, to, *permit).map_err(rename_error),
-            Change::Replace { path, bytes } => disk.replace_later(path, bytes.clone()),
+            Change::Replace { path, bytes, receipt: None } => disk.replace_later(path, bytes.clone()),
+            Change::Replace { path, bytes, receipt: Some(receipt) } => {
+                disk.store_later(path, bytes.clone(), receipt.clone())
+            }
             Change::RemoveFile(path, permit) => disk.remove_file_later(path, *permit),
             Change::RemoveDir(path, permit) => disk.remove_dir_later(path, *permit),
             Change::RemoveFiles { dir, which, permit } => {

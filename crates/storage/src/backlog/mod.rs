@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::FlushWork;
-use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode, write_through_tmp};
+use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode, Receipt, write_through_tmp};
 use crate::disposal::Permit;
 use lane::Change;
 pub(crate) use lane::Lane;
@@ -195,7 +195,12 @@ impl Disk for Backlog {
     }
 
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        self.put(Change::Replace { path: path.to_owned(), bytes });
+        self.put(Change::Replace { path: path.to_owned(), bytes, receipt: None });
+        Ok(())
+    }
+
+    fn store_later(&self, path: &Path, bytes: Vec<u8>, receipt: Receipt) -> io::Result<()> {
+        self.put(Change::Replace { path: path.to_owned(), bytes, receipt: Some(receipt) });
         Ok(())
     }
 

@@ -185,21 +185,25 @@ impl Log {
     /// A log without records and epochs cannot tell whether its leader's records below its start are those that were
     /// deleted here, or those of an unclean election. Returns whether the log now lacks them.
     #[inline]
-    pub fn lower_start_if_empty(&mut self, leader_start: Offset) -> Result<bool, StorageError> {
-        if self.is_empty_above(leader_start) { self.lower_start(leader_start).map(|()| true) } else { Ok(false) }
+    pub fn lower_start_if_empty(&mut self, leader_start: Offset) -> bool {
+        let is_lower = self.is_empty_above(leader_start);
+        if is_lower {
+            self.keep_start(leader_start..self.log_start, HoleKind::Unconfirmed, "starts later than the leader's log");
+            self.flushing.lowered_start = self.store_damage_later();
+        }
+        is_lower
     }
 
-    /// Waits for the disk. After a crash, a log with records but without this note would keep the later start, and its followers
-    /// would delete the earlier records.
-    #[cold]
-    fn lower_start(&mut self, start: Offset) -> Result<(), StorageError> {
-        let old_start = self.log_start;
-        self.keep_start(start..old_start, HoleKind::Unconfirmed, "starts later than the leader's log");
-        self.store_damage().map_err(|error| {
-            self.log_start = old_start;
-            self.trim_damage();
-            self.failed(error)
-        })
+    /// Returns whether the log must take no record yet, because its lowered start is not on disk. After a crash it would keep the
+    /// later start, and its followers would delete the earlier records. A write that has failed is queued again.
+    #[inline]
+    pub fn poll_lowered_start(&mut self) -> bool {
+        match self.flushing.lowered_start.as_ref().map(|receipt| receipt.get().copied()) {
+            None | Some(None) => {}
+            Some(Some(true)) => self.flushing.lowered_start = None,
+            Some(Some(false)) => self.flushing.lowered_start = self.store_damage_later(),
+        }
+        self.flushing.lowered_start.is_some()
     }
 
     #[inline]

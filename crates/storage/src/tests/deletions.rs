@@ -43,7 +43,7 @@ fn a_line_from_before_the_start_fell_does_not_confirm_the_missing_offsets() {
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
-    assert!(log.lower_start_if_empty(Offset::ZERO).expect("memory"));
+    assert!(log.lower_start_if_empty(Offset::ZERO));
     log.append_as_leader(&batch(-1, -1, 5, 10), LeaderEpoch(0), CLIENT, NOW).expect("memory");
     drop(log);
     for (line, is_rebuilt) in [(100, false), (250, false), (250, true)] {
@@ -65,16 +65,33 @@ fn a_line_from_before_the_start_fell_does_not_confirm_the_missing_offsets() {
 }
 
 #[test]
-fn a_start_falls_only_together_with_its_note_on_disk() {
+fn a_log_takes_no_record_until_its_lowered_start_is_on_disk() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let backlog = Backlog::new(Arc::new(disk.clone()), &[]);
-    let mut log = open_on(backlog, &LogConfig::default(), Evidence::CleanShutdown, NOW);
+    let mut log = open_on(backlog.clone(), &LogConfig::default(), Evidence::CleanShutdown, NOW);
     log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
+    backlog.finish().expect("memory");
+    let (waits, blocking) = disk.serve(|| log.lower_start_if_empty(Offset::ZERO) && log.poll_lowered_start());
+    assert_eq!((waits, blocking), (true, Vec::new()));
     disk.plant(DIR, Op::Write, std::io::ErrorKind::StorageFull);
-    assert!(log.lower_start_if_empty(Offset::ZERO).is_err());
-    assert_eq!((log.log_start_offset(), log.holes().len()), (Offset(100), 0));
+    assert!(backlog.finish().is_err());
+    assert!(log.poll_lowered_start());
     disk.heal();
-    assert!(log.lower_start_if_empty(Offset::ZERO).expect("memory"));
-    assert!(disk.exists(&Path::new(DIR).join("zwirn-damage")), "no worker has run the backlog");
+    backlog.finish().expect("memory");
+    assert!(!log.poll_lowered_start() && disk.exists(&Path::new(DIR).join("zwirn-damage")));
+}
+
+#[test]
+fn a_finished_repair_does_not_end_the_wait_for_a_lowered_start() {
+    let disk = MemDisk::new();
+    disk.create_dir_all(Path::new(DIR)).expect("memory");
+    let backlog = Backlog::new(Arc::new(disk.clone()), &[]);
+    let mut log = open_on(backlog.clone(), &LogConfig::default(), Evidence::CleanShutdown, NOW);
+    log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
+    assert!(log.lower_start_if_empty(Offset::ZERO));
+    log.clear_damage().expect("memory");
+    assert!(log.poll_lowered_start());
+    backlog.finish().expect("memory");
+    assert!(!log.poll_lowered_start());
 }

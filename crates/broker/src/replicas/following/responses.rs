@@ -190,10 +190,11 @@ impl ResponseHandler<'_> {
             self.notices.push(Notice::Truncate(key, Truncation::StartOver(start)));
             return later(backoff_ms);
         }
-        match partition.log_mut().lower_start_if_empty(log_start) {
-            Ok(false) => {}
-            Ok(true) => self.notices.push(Notice::CheckDamage(key)),
-            Err(error) => return self.fail_fetch(error, world),
+        if partition.log_mut().lower_start_if_empty(log_start) {
+            self.notices.push(Notice::CheckDamage(key));
+        }
+        if partition.log_mut().poll_lowered_start() {
+            return later(CONGESTION_BACKOFF_MS);
         }
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
