@@ -10,7 +10,6 @@ use std::ops::Range;
 use protocol::{LeaderEpoch, Offset};
 
 use crate::Log;
-use crate::disk::Receipt;
 use crate::disposal::SideFiles;
 use crate::log::StorageError;
 use crate::rebuild::PeerMarker;
@@ -91,7 +90,7 @@ impl Damage {
     }
 
     /// The first line has `from`, `until` and `problem`, and each further line has a hole.
-    fn format(&self) -> Vec<u8> {
+    pub(crate) fn format(&self) -> Vec<u8> {
         let line = |Hole { offsets, kind }: &Hole| {
             let kind = match kind {
                 HoleKind::Suspect => "suspect",
@@ -234,14 +233,6 @@ impl Log {
     pub(crate) fn sync_damage(&self) -> io::Result<()> {
         self.disk.sync_file_later(&self.dir.join(DAMAGE_FILE))?;
         self.disk.sync_dir(&self.dir)
-    }
-
-    /// Queues a durable write of the damage, if there is any.
-    pub(crate) fn store_damage_later(&self) -> Option<Receipt> {
-        let (bytes, receipt) = (self.damage.as_ref()?.format(), Receipt::default());
-        // The receipt shows a failure.
-        let _ = self.disk.store_later(&self.dir.join(DAMAGE_FILE), bytes, receipt.clone());
-        Some(receipt)
     }
 
     /// Reads the file that an earlier process left. Returns false if it is empty, which is how an operator asks for a rebuild. If it

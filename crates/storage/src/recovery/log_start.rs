@@ -9,13 +9,13 @@ use protocol::time::Now;
 
 use super::{Evidence, OpenOptions};
 use crate::checkpoint::read_offset;
-use crate::damage::{Hole, HoleKind};
-use crate::disk::{DirEntry, OpenMode};
+use crate::damage::{DAMAGE_FILE, Hole, HoleKind};
+use crate::disk::{DirEntry, OpenMode, Receipt};
 use crate::log::StorageError;
 use crate::scan::{Checksums, Scanner};
 use crate::segment::base_of;
 use crate::stray_logs::START_FILE;
-use crate::{EpochEnd, EpochEntry, Log};
+use crate::{EpochEnd, EpochEntry, LeaderEpochs, Log};
 
 impl Log {
     /// The offset up to which an interrupted deletion has come. Call this before its leftovers are removed.
@@ -189,7 +189,7 @@ impl Log {
         let is_lower = self.is_empty_above(leader_start);
         if is_lower {
             self.keep_start(leader_start..self.log_start, HoleKind::Unconfirmed, "starts later than the leader's log");
-            self.flushing.lowered_start = self.store_damage_later();
+            self.store_lowered_start();
         }
         is_lower
     }
@@ -201,9 +201,20 @@ impl Log {
         match self.flushing.lowered_start.as_ref().map(|receipt| receipt.get().copied()) {
             None | Some(None) => {}
             Some(Some(true)) => self.flushing.lowered_start = None,
-            Some(Some(false)) => self.flushing.lowered_start = self.store_damage_later(),
+            Some(Some(false)) => self.store_lowered_start(),
         }
         self.flushing.lowered_start.is_some()
+    }
+
+    /// Once a rebuild has cleared the damage, the epochs show the start. Their write is queued behind the rebuild's renames.
+    #[cold]
+    fn store_lowered_start(&mut self) {
+        let (path, bytes) = match &self.damage {
+            Some(damage) => (self.dir.join(DAMAGE_FILE), damage.format()),
+            None => (self.epochs.path().to_owned(), LeaderEpochs::text(self.epochs.entries())),
+        };
+        // The receipt shows a failure.
+        let _ = self.disk.store_later(&path, bytes, self.flushing.lowered_start.insert(Receipt::default()).clone());
     }
 
     #[inline]

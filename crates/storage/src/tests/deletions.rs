@@ -66,32 +66,25 @@ fn a_line_from_before_the_start_fell_does_not_confirm_the_missing_offsets() {
 
 #[test]
 fn a_log_takes_no_record_until_its_lowered_start_is_on_disk() {
-    let disk = MemDisk::new();
-    disk.create_dir_all(Path::new(DIR)).expect("memory");
-    let backlog = Backlog::new(Arc::new(disk.clone()), &[]);
-    let mut log = open_on(backlog.clone(), &LogConfig::default(), Evidence::CleanShutdown, NOW);
-    log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
-    backlog.finish().expect("memory");
-    let (waits, blocking) = disk.serve(|| log.lower_start_if_empty(Offset::ZERO) && log.poll_lowered_start());
-    assert_eq!((waits, blocking), (true, Vec::new()));
-    disk.plant(DIR, Op::Write, std::io::ErrorKind::StorageFull);
-    assert!(backlog.finish().is_err());
-    assert!(log.poll_lowered_start());
-    disk.heal();
-    backlog.finish().expect("memory");
-    assert!(!log.poll_lowered_start() && disk.exists(&Path::new(DIR).join("zwirn-damage")));
-}
-
-#[test]
-fn a_finished_repair_does_not_end_the_wait_for_a_lowered_start() {
-    let disk = MemDisk::new();
-    disk.create_dir_all(Path::new(DIR)).expect("memory");
-    let backlog = Backlog::new(Arc::new(disk.clone()), &[]);
-    let mut log = open_on(backlog.clone(), &LogConfig::default(), Evidence::CleanShutdown, NOW);
-    log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
-    assert!(log.lower_start_if_empty(Offset::ZERO));
-    log.clear_damage().expect("memory");
-    assert!(log.poll_lowered_start());
-    backlog.finish().expect("memory");
-    assert!(!log.poll_lowered_start());
+    for is_repaired in [false, true] {
+        let disk = MemDisk::new();
+        disk.create_dir_all(Path::new(DIR)).expect("memory");
+        let backlog = Backlog::new(Arc::new(disk.clone()), &[]);
+        let mut log = open_on(backlog.clone(), &LogConfig::default(), Evidence::CleanShutdown, NOW);
+        log.truncate_fully_and_start_at(Offset(100), NOW).expect("memory");
+        backlog.finish().expect("memory");
+        let (waits, blocking) = disk.serve(|| log.lower_start_if_empty(Offset::ZERO) && log.poll_lowered_start());
+        assert_eq!((waits, blocking), (true, Vec::new()));
+        disk.plant(DIR, Op::Write, std::io::ErrorKind::StorageFull);
+        assert!(backlog.finish().is_err());
+        disk.heal();
+        // A repair clears the damage in memory while its changes on disk are still queued.
+        if is_repaired {
+            log.clear_damage().expect("memory");
+        }
+        assert!(log.poll_lowered_start() && log.poll_lowered_start());
+        backlog.finish().expect("memory");
+        assert!(!log.poll_lowered_start());
+        assert_eq!(disk.exists(&Path::new(DIR).join("zwirn-damage")), !is_repaired);
+    }
 }
