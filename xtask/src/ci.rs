@@ -26,6 +26,7 @@ const FIXED_SEEDS: &[&str] = &[
     "411210",   // A damaged batch follows a compaction gap that its source does not have.
     "10072037", // The replicas' agreed retention needs an age check that this broker's own would skip.
     "8995034",  // An empty follower lowers its start, and must not wait for the disk.
+    "997038",   // The response to an ACL change arrives after two nodes have restarted.
 ];
 
 /// The stages that need only Rust and a C compiler, and take a few minutes together once everything is built.

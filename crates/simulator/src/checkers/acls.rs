@@ -66,6 +66,8 @@ pub struct Acls {
     /// The history of each toggle.
     toggles: Vec<Vec<Change>>,
     nodes: BTreeMap<i32, NodeState>,
+    /// The highest offset that any process has replayed. A response can arrive after the nodes that had its change have restarted.
+    highest_applied: i64,
     /// The latest change that each process was seen to apply, by toggle.
     last_applied: BTreeMap<(Process, usize), usize>,
     decisions: BTreeMap<i32, Decisions>,
@@ -76,6 +78,7 @@ impl Acls {
     pub fn check(&mut self, status: &NodeStatus, incarnation: u32, now_ms: i64) {
         let known = self.nodes.entry(status.node_id).or_default();
         (known.incarnation, known.applied) = (incarnation, status.metadata_offset);
+        self.highest_applied = self.highest_applied.max(status.metadata_offset);
         if !status.is_ready() {
             known.impaired_ms = now_ms;
         }
@@ -101,19 +104,15 @@ impl Acls {
 
     /// The admin has sent a request that flips a toggle.
     pub fn on_change_sent(&mut self, toggle: usize, now_ms: i64) {
-        let sent_offset = self.highest_applied();
+        let sent_offset = self.highest_applied;
         let history = &mut self.toggles[toggle];
         let is_allowed = history.last().is_some_and(|last| !last.is_allowed);
         history.push(Change { is_allowed, sent_ms: now_ms, sent_offset, acknowledgement: None });
     }
 
-    fn highest_applied(&self) -> i64 {
-        self.nodes.values().map(|known| known.applied).max().unwrap_or(-1)
-    }
-
     /// That request was acknowledged.
     pub fn on_change_acknowledged(&mut self, toggle: usize, violations: &mut Violations) {
-        let offset = self.highest_applied();
+        let offset = self.highest_applied;
         let change = self.toggles[toggle].last_mut().expect("a change was requested");
         let mut awaited = Vec::new();
         for (id, known) in self.nodes.iter().filter(|(_, known)| known.impaired_ms + RECOVERY_MS < change.sent_ms) {
