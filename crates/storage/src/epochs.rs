@@ -3,7 +3,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use protocol::{LeaderEpoch, Offset};
 
@@ -106,6 +106,11 @@ impl LeaderEpochs {
     /// Replaces the file, and waits for the disk.
     pub(crate) fn save_durably(&self) -> io::Result<()> {
         self.disk.write_atomically(&self.path, &LeaderEpochs::text(&self.entries))
+    }
+
+    /// The file's path and its current content, for a caller that queues the write itself.
+    pub(crate) fn file(&self) -> (PathBuf, Vec<u8>) {
+        (self.path.to_path_buf(), LeaderEpochs::text(&self.entries))
     }
 
     /// The content of a checkpoint file with these entries.

@@ -10,7 +10,7 @@ use crate::backlog::CopiedLog;
 use crate::disposal::{self, PendingDeletion};
 use crate::log::StorageError;
 use crate::stray_logs::START_FILE;
-use crate::{Backlog, LeaderEpochs, Log, OriginalLog, Swap};
+use crate::{Backlog, Log, OriginalLog, Swap};
 
 impl Log {
     /// Takes over the state that a complete copy cannot derive from its batches: epochs without
@@ -66,10 +66,7 @@ impl Log {
     /// Returns the log's line of `log-start-offset-checkpoint` as a file of its own, and the epochs that confirm it.
     fn start_files(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let Some(start) = self.start_checkpoint().filter(|start| *start > Offset::ZERO) else { return Vec::new() };
-        vec![
-            (self.epochs.path().to_owned(), LeaderEpochs::text(self.epochs.entries())),
-            (self.dir.join(START_FILE), format!("{start}\n").into_bytes()),
-        ]
+        vec![self.epochs.file(), (self.dir.join(START_FILE), format!("{start}\n").into_bytes())]
     }
 
     /// Returns the swap that is running or has failed.

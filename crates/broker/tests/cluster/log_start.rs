@@ -65,6 +65,24 @@ fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_
         assert_eq!(cluster.leader(topic), other);
         (0..6).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
         cluster.start(emptied);
+        let start_and_size = |cluster: &Cluster| {
+            let broker = cluster.members[&emptied].node.as_ref()?.status().broker?;
+            broker.partitions.first().map(|partition| (partition.log_start, partition.size_bytes))
+        };
+        // The disk hangs from the moment at which the start falls, so a follower without epochs must append nothing.
+        let has_fallen = (0..500).any(|_| {
+            cluster.release_disks();
+            cluster.hang_disk(emptied, "/data");
+            cluster.run(10);
+            start_and_size(&cluster).is_some_and(|(start, _)| start == 0)
+        });
+        cluster.run(500);
+        assert!(
+            has_fallen && (!loses_epochs || start_and_size(&cluster) == Some((0, 0))),
+            "{:?}",
+            start_and_size(&cluster)
+        );
+        cluster.release_disks();
         cluster.run(5_000);
         assert_eq!(cluster.log_start(emptied), 0);
         assert_eq!(cluster.segment_bytes(emptied), cluster.segment_bytes(other));

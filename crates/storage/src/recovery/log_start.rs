@@ -15,7 +15,7 @@ use crate::log::StorageError;
 use crate::scan::{Checksums, Scanner};
 use crate::segment::base_of;
 use crate::stray_logs::START_FILE;
-use crate::{EpochEnd, EpochEntry, LeaderEpochs, Log};
+use crate::{EpochEnd, EpochEntry, Log};
 
 impl Log {
     /// The offset up to which an interrupted deletion has come. Call this before its leftovers are removed.
@@ -211,7 +211,7 @@ impl Log {
     fn store_lowered_start(&mut self) {
         let (path, bytes) = match &self.damage {
             Some(damage) => (self.dir.join(DAMAGE_FILE), damage.format()),
-            None => (self.epochs.path().to_owned(), LeaderEpochs::text(self.epochs.entries())),
+            None => self.epochs.file(),
         };
         // The receipt shows a failure.
         let _ = self.disk.store_later(&path, bytes, self.flushing.lowered_start.insert(Receipt::default()).clone());

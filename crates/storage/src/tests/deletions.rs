@@ -65,7 +65,7 @@ fn a_line_from_before_the_start_fell_does_not_confirm_the_missing_offsets() {
 }
 
 #[test]
-fn a_log_takes_no_record_until_its_lowered_start_is_on_disk() {
+fn a_lowered_start_stays_pending_until_a_write_of_it_succeeds() {
     for is_repaired in [false, true] {
         let disk = MemDisk::new();
         disk.create_dir_all(Path::new(DIR)).expect("memory");
@@ -86,5 +86,6 @@ fn a_log_takes_no_record_until_its_lowered_start_is_on_disk() {
         backlog.finish().expect("memory");
         assert!(!log.poll_lowered_start());
         assert_eq!(disk.exists(&Path::new(DIR).join("zwirn-damage")), !is_repaired);
+        assert!(!is_repaired || disk.exists(log.epochs.path()));
     }
 }

@@ -1,4 +1,4 @@
-//! Leader handover (rules 18 to 20): a producer gets no error for a batch that stays in the log, unless a wait times out.
+//! Leader handover (rules 18 to 20): a producer gets no error for a batch that stays in the log. docs/guarantees.md has the limits.
 //!
 //! DIFFERS: a Kafka leader that is replaced answers every waiting produce request with NOT_LEADER_OR_FOLLOWER, although
 //! the successor usually has the batch. The retry stores it twice if the producer is not idempotent or bumps its epoch.

@@ -208,10 +208,10 @@ impl ReplicaTable {
     pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage, service: ServiceState) -> ErrorCode {
         match (image.partition(key.topic_id, key.partition).is_some(), by_id) {
             (true, _) => self.absence(key),
-            // Before the first publication this broker cannot know what exists, so the client should try another one.
-            (false, _) if !service.is_published() => ErrorCode::NotLeaderOrFollower,
-            (false, true) if !image.topics.contains_key(&key.topic_id) => ErrorCode::UnknownTopicId,
-            (false, _) => ErrorCode::UnknownTopicOrPartition,
+            (false, true) if service.is_published() && !image.topics.contains_key(&key.topic_id) => {
+                ErrorCode::UnknownTopicId
+            }
+            (false, _) => service.unknown_partition_error(),
         }
     }
 }
