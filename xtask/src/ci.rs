@@ -27,6 +27,7 @@ const FIXED_SEEDS: &[&str] = &[
     "10072037", // The replicas' agreed retention needs an age check that this broker's own would skip.
     "8995034",  // An empty follower lowers its start, and must not wait for the disk.
     "997038",   // The response to an ACL change arrives after two nodes have restarted.
+    "997711",   // A group is downgraded and upgraded again before a cooperative member has revoked its partition.
 ];
 
 /// The stages that need only Rust and a C compiler, and take a few minutes together once everything is built.

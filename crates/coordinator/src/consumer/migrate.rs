@@ -22,7 +22,7 @@ use crate::context::Context;
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_assignment, read_subscription};
 use crate::kind::GroupKind;
 
-/// An upgrade reads this many subscribed topics and assigned partitions at most, which clients choose freely in a classic group.
+/// An upgrade reads this many subscribed topics and assigned or owned partitions at most, which clients choose freely in a classic group.
 // DIFFERS: a classic group whose members list more than 500,000 topics and partitions is not upgraded, and an upgrade drops assigned
 // partitions that do not exist or already have an owner. Kafka converts whatever the members have sent.
 const UPGRADE_ELEMENTS_MAX: usize = 500_000;
@@ -62,38 +62,53 @@ impl ConsumerGroup {
         group.assignment_epoch = classic.generation;
         let protocol = classic.protocol.clone().unwrap_or_default();
         let mut budget = UPGRADE_ELEMENTS_MAX;
+        let mut claims = Vec::new();
         for (id, member) in &classic.members {
             let keys = spend(&mut budget, key_bytes(group_id, id) / ELEMENT_BYTES);
-            let (info, mut assigned) = match keys.and_then(|()| read_member(member, &protocol, cluster, &mut budget)) {
-                Ok(read) => read,
-                Err(why) => return cannot(why),
-            };
-            assigned.retain(|topic, partitions| {
-                let existing = 0..cluster.partition_count(*topic).unwrap_or(0);
-                partitions
-                    .retain(|partition| existing.contains(partition) && group.owner(*topic, *partition).is_none());
-                !partitions.is_empty()
-            });
-            let owned = assigned.iter().map(|(topic, partitions)| {
-                (*topic, partitions.iter().map(|partition| (*partition, classic.generation)).collect())
-            });
-            let current = CurrentAssignment {
-                epoch: classic.generation,
-                previous_epoch: classic.generation,
-                state: MemberState::Stable,
-                assigned: owned.collect(),
-                revoking: OwnedPartitions::new(),
-            };
+            let ClassicConsumer { info, assigned, owned } =
+                match keys.and_then(|()| read_member(member, &protocol, cluster, &mut budget)) {
+                    Ok(read) => read,
+                    Err(why) => return cannot(why),
+                };
             group.set_info(id, info);
-            group.set_current(id, current);
-            group.target.insert(id.clone(), assigned);
+            group.give_free_partitions(id, &assigned, cluster);
+            claims.push((id, owned));
             if let Some(new) = group.members.get_mut(id) {
                 // A member that waits for its JoinGroup response has no running session.
                 new.session_end_ms = now.mono_ms + member.session_timeout_ms;
             }
         }
+        // DIFFERS: A cooperative member keeps the partitions that its last JoinGroup reported as owned, because it reads them
+        // during a rebalance. Kafka converts only the assignment, and can give those partitions to a second member.
+        for (id, owned) in claims {
+            group.give_free_partitions(id, &owned, cluster);
+        }
         group.metadata_hash = group.current_metadata_hash(cluster);
         Ok(group)
+    }
+
+    /// Adds those of the partitions that exist and have no owner to a converted member's current and target assignments.
+    fn give_free_partitions(&mut self, id: &str, partitions: &Partitions, cluster: &dyn ClusterView) {
+        let mut target = self.target.remove(id).unwrap_or_default();
+        for (topic, partitions) in partitions {
+            let existing = partitions.range(0..cluster.partition_count(*topic).unwrap_or(0));
+            for partition in existing.filter(|partition| self.owner(*topic, **partition).is_none()) {
+                target.entry(*topic).or_default().insert(*partition);
+            }
+        }
+        let epoch = self.epoch;
+        let assigned = target
+            .iter()
+            .map(|(topic, partitions)| (*topic, partitions.iter().map(|partition| (*partition, epoch)).collect()));
+        let current = CurrentAssignment {
+            epoch,
+            previous_epoch: epoch,
+            state: MemberState::Stable,
+            assigned: assigned.collect(),
+            revoking: OwnedPartitions::new(),
+        };
+        self.set_current(id, current);
+        self.target.insert(id.to_owned(), target);
     }
 
     /// Deletes the classic group and adds the records of the members that this group took over from it.
@@ -133,7 +148,7 @@ impl ConsumerGroup {
         true
     }
 
-    /// Writes the conversion and returns the classic group. It is stable, and each member has its target assignment.
+    /// Writes the conversion and returns the classic group. It is stable, and each member has the partitions that it owns.
     pub(super) fn downgrade(
         &mut self,
         leaving: &BTreeSet<String>,
@@ -164,8 +179,14 @@ impl ConsumerGroup {
         let protocol = classic.protocol.clone().unwrap_or_default();
         for (id, member) in &mut classic.members {
             let version = protocol_version(&member.metadata(&protocol));
-            let target = self.target.get(id).unwrap_or(&super::heartbeat::NO_PARTITIONS);
-            member.assignment = assignment_bytes(target, version, cluster);
+            // DIFFERS: Kafka records the target assignment. A second upgrade then takes a partition that a member has yet to
+            // revoke for free, and gives it to another member.
+            let current = self.members.get(id).map(|member| &member.current);
+            let mut owned = Partitions::new();
+            for (topic, partitions) in current.into_iter().flat_map(|c| c.assigned.iter().chain(&c.revoking)) {
+                owned.entry(*topic).or_default().extend(partitions.keys());
+            }
+            member.assignment = assignment_bytes(&owned, version, cluster);
         }
         classic.update_consumed_topics();
         classic
@@ -196,13 +217,20 @@ fn spend(budget: &mut usize, elements: usize) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Returns a classic consumer's metadata and its assignment by topic id.
+struct ClassicConsumer {
+    info: MemberInfo,
+    /// The leader's last assignment, which an interrupted rebalance clears.
+    assigned: Partitions,
+    /// The partitions that the member's last JoinGroup reported as owned.
+    owned: Partitions,
+}
+
 fn read_member(
     member: &Member,
     protocol: &str,
     cluster: &dyn ClusterView,
     budget: &mut usize,
-) -> Result<(MemberInfo, Partitions), &'static str> {
+) -> Result<ClassicConsumer, &'static str> {
     // DIFFERS: a classic group can be upgraded before its first rebalance has completed and selected a protocol. Kafka
     // answers the first member of the consumer protocol with UNKNOWN_SERVER_ERROR, which is fatal for that member.
     let chosen = member.protocols.iter().find(|(name, _)| name == protocol).or(member.protocols.first());
@@ -213,6 +241,8 @@ fn read_member(
         true => Partitions::new(),
         false => assigned_partitions(&member.assignment, cluster, budget)?,
     };
+    let owned = subscription.owned_partitions.iter().map(|t| (&*t.topic, t.partitions.as_slice()));
+    let owned = by_topic_id(owned, cluster, budget)?;
     let classic = ClassicMemberInfo {
         session_timeout_ms: i32::try_from(member.session_timeout_ms).unwrap_or(i32::MAX),
         protocols: member.protocols.clone(),
@@ -226,7 +256,7 @@ fn read_member(
         classic: Some(classic),
         ..MemberInfo::default()
     };
-    Ok((info, assigned))
+    Ok(ClassicConsumer { info, assigned, owned })
 }
 
 /// Fails if the assignment is malformed or has user data, which an upgrade would lose.
@@ -239,9 +269,17 @@ fn assigned_partitions(
     if assignment.user_data.as_ref().is_some_and(|data| !data.is_empty()) {
         return Err(CUSTOM);
     }
-    spend(budget, assignment.assigned_partitions.iter().map(|topic| topic.partitions.len().max(1)).sum())?;
-    let known = assignment.assigned_partitions.iter().filter_map(|t| Some((cluster.topic_id(&t.topic)?, t)));
-    Ok(partitions_of(known.map(|(id, t)| (id, t.partitions.as_slice()))))
+    by_topic_id(assignment.assigned_partitions.iter().map(|t| (&*t.topic, t.partitions.as_slice())), cluster, budget)
+}
+
+/// Charges the listed partitions to the budget, and returns those of known topics.
+fn by_topic_id<'a>(
+    topics: impl Iterator<Item = (&'a str, &'a [i32])> + Clone,
+    cluster: &dyn ClusterView,
+    budget: &mut usize,
+) -> Result<Partitions, &'static str> {
+    spend(budget, topics.clone().map(|(_, partitions)| partitions.len().max(1)).sum())?;
+    Ok(partitions_of(topics.filter_map(|(name, partitions)| Some((cluster.topic_id(name)?, partitions)))))
 }
 
 /// Encodes an assignment for a classic consumer.

@@ -430,31 +430,39 @@ fn classic_assignment(partitions: &[i32]) -> Vec<u8> {
     w.finish_inline().expect("small")
 }
 
+impl Harness {
+    /// Returns the only member of a stable classic group. It has the first four partitions of topic `t` in generation 1.
+    fn start_classic_group(&mut self) -> String {
+        let token = self.join_classic("", None, &Owned::new());
+        let classic = self.joined(token).member_id.into_owned();
+        let token = self.join_classic(&classic, None, &Owned::new());
+        self.advance(100);
+        self.advance(100);
+        assert_eq!(self.joined(token).generation_id, 1);
+        let assignment = sync_group_request::SyncGroupRequestAssignment {
+            member_id: classic.clone().into(),
+            assignment: classic_assignment(&[0, 1, 2, 3]).into(),
+            ..Default::default()
+        };
+        let request = SyncGroupRequest {
+            group_id: "g".into(),
+            generation_id: 1,
+            member_id: classic.clone().into(),
+            assignments: vec![assignment],
+            ..Default::default()
+        };
+        self.shard.sync(&request, &self.cluster, Token(9_999), self.now);
+        self.settle();
+        self.answers.clear();
+        classic
+    }
+}
+
 #[test]
 fn a_classic_group_becomes_a_consumer_group_and_back() {
     let mut b = harness();
     b.cluster.put(1, "t", 4);
-    let token = b.join_classic("", None, &Owned::new());
-    let classic = b.joined(token).member_id.into_owned();
-    let token = b.join_classic(&classic, None, &Owned::new());
-    b.advance(100);
-    b.advance(100);
-    assert_eq!(b.joined(token).generation_id, 1);
-    let assignment = sync_group_request::SyncGroupRequestAssignment {
-        member_id: classic.clone().into(),
-        assignment: classic_assignment(&[0, 1, 2, 3]).into(),
-        ..Default::default()
-    };
-    let request = SyncGroupRequest {
-        group_id: "g".into(),
-        generation_id: 1,
-        member_id: classic.clone().into(),
-        assignments: vec![assignment],
-        ..Default::default()
-    };
-    b.shard.sync(&request, &b.cluster, Token(9_999), b.now);
-    b.settle();
-    b.answers.clear();
+    let classic = b.start_classic_group();
     let mut owned: Owned = (0..4).map(|partition| (Uuid([1; 16]), partition)).collect();
 
     // The first member of the consumer protocol upgrades the group, and the classic member is told to rejoin.
@@ -489,6 +497,45 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
     let joined = b.joined(token);
     assert_eq!((joined.error_code, joined.members.len()), (0, 1), "it leads a classic group again");
     assert!(joined.generation_id > generation);
+}
+
+#[test]
+fn a_second_upgrade_leaves_a_classic_member_the_partitions_that_it_has_yet_to_revoke() {
+    for fails_over in [false, true] {
+        let mut b = harness();
+        b.cluster.put(1, "t", 4);
+        b.start_classic_group();
+        let mut first = Client::new("first", &["t"]);
+        assert_eq!(b.send_heartbeat(&mut first), ErrorCode::None);
+        assert_eq!(b.leave_with(&first, -1), ErrorCode::None);
+        assert!(b.shard.is_classic_group("g"));
+        if fails_over {
+            b.fail_over();
+        }
+        let mut second = Client::new("second", &["t"]);
+        assert_eq!(b.send_heartbeat(&mut second), ErrorCode::None);
+        assert_eq!(second.assignment, Owned::new());
+    }
+}
+
+#[test]
+fn an_upgrade_during_a_cooperative_rebalance_leaves_a_member_the_partitions_that_it_reports() {
+    let mut b = harness();
+    b.cluster.put(1, "t", 4);
+    let classic = b.start_classic_group();
+    let owned: Owned = (0..4).map(|partition| (Uuid([1; 16]), partition)).collect();
+    let token = b.join_classic(&classic, None, &owned);
+    assert_eq!(b.joined(token).generation_id, 2);
+    // Another member interrupts the rebalance before the leader's SyncGroup, which clears all assignments.
+    b.join_classic("", Some("other"), &Owned::new());
+    let mut new = Client::new("new", &["t"]);
+    assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
+    assert_eq!(new.assignment, Owned::new());
+
+    let token = b.join_classic(&classic, None, &Owned::new());
+    assert_eq!(b.joined(token).generation_id, new.epoch);
+    b.send_heartbeat(&mut new);
+    assert!(!new.assignment.is_empty(), "the classic member has revoked its partitions");
 }
 
 #[test]
