@@ -220,13 +220,13 @@ impl Fetcher {
         ReplicaState { replica_id: self.local.0, replica_epoch, ..Default::default() }
     }
 
-    /// Returns the next request if one is due. `position` returns `None` for a partition that must
-    /// not be fetched before [`Fetcher::on_written`].
+    /// Returns the next request if one is due. For a partition that must not be fetched yet, `position` returns
+    /// the end of its backoff. With `i64::MAX` it waits for [`Fetcher::on_written`].
     pub fn next_request(
         &mut self,
         limits: &Limits,
         broker_epoch: i64,
-        position: &mut dyn FnMut(PartitionKey) -> Option<FetchPosition>,
+        position: &mut dyn FnMut(PartitionKey) -> Result<FetchPosition, i64>,
         now: Now,
     ) -> Option<FetchRequest<'static>> {
         if self.in_flight || now.mono_ms < self.not_before_ms {
@@ -247,10 +247,7 @@ impl Fetcher {
         }
         let mut topics: Vec<FetchTopic<'static>> = Vec::new();
         for key in std::mem::take(&mut self.changed) {
-            let Some(at) = position(key) else {
-                self.back_off(key, i64::MAX);
-                continue;
-            };
+            let Ok(at) = position(key).map_err(|until_ms| self.back_off(key, until_ms)) else { continue };
             if self.delayed.contains_key(&key) || self.sent.get(&key) == Some(&at) {
                 continue;
             }

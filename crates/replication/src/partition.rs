@@ -119,6 +119,8 @@ pub struct Partition {
     was_sole_leader: bool,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
+    /// The epoch in which the leader has last told this follower its log start. See [`Partition::must_ask_start`].
+    pub start_asked_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) access: Access,
@@ -162,6 +164,7 @@ impl Partition {
             early_ack_end: Offset::NONE,
             was_sole_leader: false,
             blank_epoch: LeaderEpoch(0),
+            start_asked_epoch: LeaderEpoch::NONE,
             state,
             role: Role::Idle,
             access: Access::Writable,
@@ -250,6 +253,18 @@ impl Partition {
             Role::Follower { leader } => Some(leader),
             _ => None,
         }
+    }
+
+    /// Rule 15. Whether this follower needs its leader's log start before it fetches. The leader cannot see that a log without
+    /// records and epochs diverges, so a fetch would bring it into the ISR without the records below its start.
+    // DIFFERS: An empty Kafka follower joins the ISR with a later log start than an uncleanly elected leader. If it leads later,
+    // all replicas delete the records below that start.
+    #[inline]
+    pub fn must_ask_start(&self) -> bool {
+        self.log.is_empty_above(Offset::ZERO)
+            && self.start_asked_epoch != self.leader_epoch()
+            && self.followed_leader().is_some()
+            && !self.state.isr.contains(&self.local)
     }
 
     pub fn set_settings(&mut self, settings: Settings) {

@@ -433,7 +433,7 @@ fn a_partition_is_sent_again_after_an_error() {
     fetcher.add(key);
     let ask = |fetcher: &mut Fetcher, mono_ms| {
         let now = protocol::time::Now { mono_ms, wall_ms: 0 };
-        fetcher.next_request(&limits, 5, &mut |_| Some(position), now)
+        fetcher.next_request(&limits, 5, &mut |_| Ok(position), now)
     };
     let first = ask(&mut fetcher, 100).expect("the session is opened");
     assert_eq!(first.topics.len(), 1);
@@ -458,7 +458,7 @@ fn a_fetcher_leaves_neither_partitions_nor_sessions_behind() {
         last_epoch: LeaderEpoch(0),
         leader_epoch: LeaderEpoch(2),
     };
-    let ask = |fetcher: &mut Fetcher| fetcher.next_request(&limits, 5, &mut |_| Some(position), at(0)).unwrap();
+    let ask = |fetcher: &mut Fetcher| fetcher.next_request(&limits, 5, &mut |_| Ok(position), at(0)).unwrap();
     let mut fetcher = Fetcher::new(NodeId(1));
     fetcher.add(key);
     fetcher.add(PartitionKey::new(key.topic_id, 1));
@@ -555,7 +555,7 @@ fn a_new_partition_does_not_wait_for_a_delayed_fetch() {
     let at = |mono_ms| protocol::time::Now { mono_ms, wall_ms: 0 };
     let mut fetcher = Fetcher::new(NodeId(1));
     fetcher.add(old);
-    let ask = |fetcher: &mut Fetcher, ms| fetcher.next_request(&limits, 5, &mut |_| Some(position), at(ms));
+    let ask = |fetcher: &mut Fetcher, ms| fetcher.next_request(&limits, 5, &mut |_| Ok(position), at(ms));
     ask(&mut fetcher, 100).expect("the session is opened");
     let answer = FetchResponse { session_id: 77, ..Default::default() };
     fetcher.on_response(&answer, &mut |_| FetcherOutcome::Unchanged).expect("no error");

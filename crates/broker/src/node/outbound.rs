@@ -277,7 +277,7 @@ impl Node {
             Pending::Controller(purpose) => self.on_controller_failure(purpose, failure, now),
             Pending::Coordinators(op) => self.coordinators.on_failure(op, failure, &world!(self, now)),
             Pending::Fetch(id) => self.replicas.on_fetch_failure(id, failure, &world!(self, now)),
-            Pending::Offsets(query) => self.replicas.on_offsets_failure(query.key),
+            Pending::Offsets(query) => self.replicas.on_offsets_failure(query.key, &world!(self, now)),
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::RepairFetch(id) => {

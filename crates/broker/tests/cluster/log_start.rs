@@ -42,7 +42,7 @@ fn deleted_records_stay_deleted_if_their_segment_cannot_be_renamed() {
 /// Retention empties one replica at offset 4. The other one is elected uncleanly, and writes new records from offset 0 on.
 #[test]
 fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_its_start() {
-    for loses_epochs in [false, true] {
+    for (loses_epochs, written) in [(false, 6), (true, 3), (true, 4), (true, 6)] {
         let settings = format!("{RETENTION}unclean.leader.election.interval.ms=1000\n");
         let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, &settings);
         cluster.run_until_ready();
@@ -63,28 +63,28 @@ fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_
         cluster.start(other);
         cluster.run(20_000);
         assert_eq!(cluster.leader(topic), other);
-        (0..6).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
+        (0..written).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
         cluster.start(emptied);
         let start_and_size = |cluster: &Cluster| {
             let broker = cluster.members[&emptied].node.as_ref()?.status().broker?;
             broker.partitions.first().map(|partition| (partition.log_start, partition.size_bytes))
         };
-        // The disk hangs from the moment at which the start falls, so a follower without epochs must append nothing.
+        let is_in_isr = |cluster: &Cluster| cluster.partition(topic, 0).isr.contains(&emptied);
+        // The disk hangs from the moment at which the start falls, so a follower without epochs must not append or join the ISR.
         let has_fallen = (0..500).any(|_| {
             cluster.release_disks();
             cluster.hang_disk(emptied, "/data");
             cluster.run(10);
             start_and_size(&cluster).is_some_and(|(start, _)| start == 0)
         });
-        cluster.run(500);
-        assert!(
-            has_fallen && (!loses_epochs || start_and_size(&cluster) == Some((0, 0))),
-            "{:?}",
-            start_and_size(&cluster)
-        );
+        cluster.run(2_000);
+        assert!(has_fallen);
+        if loses_epochs {
+            assert_eq!((start_and_size(&cluster), is_in_isr(&cluster)), (Some((0, 0)), false), "{written} records");
+        }
         cluster.release_disks();
         cluster.run(5_000);
-        assert_eq!(cluster.log_start(emptied), 0);
+        assert_eq!((cluster.log_start(emptied), is_in_isr(&cluster)), (0, true));
         assert_eq!(cluster.segment_bytes(emptied), cluster.segment_bytes(other));
     }
 }

@@ -194,8 +194,14 @@ impl Log {
         is_lower
     }
 
-    /// Returns whether the log must take no record yet, because its lowered start is not on disk. After a crash it would keep the
-    /// later start, and its followers would delete the earlier records. A write that has failed is queued again.
+    /// Whether [`Log::poll_lowered_start`] has yet to find the lowered start on disk.
+    #[inline]
+    pub fn has_pending_start(&self) -> bool {
+        self.flushing.lowered_start.is_some()
+    }
+
+    /// Returns whether the log must not fetch, append or rebuild yet, because its lowered start is not on disk. After a crash it would
+    /// keep the later start, and its followers would delete the earlier records. A write that has failed is queued again.
     #[inline]
     pub fn poll_lowered_start(&mut self) -> bool {
         match self.flushing.lowered_start.as_ref().map(|receipt| receipt.get().copied()) {
@@ -203,10 +209,10 @@ impl Log {
             Some(Some(true)) => self.flushing.lowered_start = None,
             Some(Some(false)) => self.store_lowered_start(),
         }
-        self.flushing.lowered_start.is_some()
+        self.has_pending_start()
     }
 
-    /// Once a rebuild has cleared the damage, the epochs show the start. Their write is queued behind the rebuild's renames.
+    /// If the damage has been cleared, for example by a truncation, the epochs show the start.
     #[cold]
     fn store_lowered_start(&mut self) {
         let (path, bytes) = match &self.damage {

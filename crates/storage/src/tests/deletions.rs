@@ -78,7 +78,7 @@ fn a_lowered_start_stays_pending_until_a_write_of_it_succeeds() {
         disk.plant(DIR, Op::Write, std::io::ErrorKind::StorageFull);
         assert!(backlog.finish().is_err());
         disk.heal();
-        // A repair clears the damage in memory while its changes on disk are still queued.
+        // A truncation can clear the damage in memory while its changes on disk are still queued.
         if is_repaired {
             log.clear_damage().expect("memory");
         }

@@ -282,7 +282,7 @@ impl Replicas {
         }
         let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.partition && p.offset >= 0)
         else {
-            return self.on_offsets_failure(key);
+            return self.on_offsets_failure(key, world);
         };
         let truncation = self.fetchers.on_leader_offset(
             query,
@@ -293,8 +293,10 @@ impl Replicas {
             &mut self.outcomes,
             world,
         );
-        if let Some(truncation) = truncation {
-            self.truncate(key, truncation, world);
+        match truncation {
+            Some(truncation) => self.truncate(key, truncation, world),
+            // A lowered log start leaves a hole.
+            None => self.check_damage(key, world),
         }
     }
 
@@ -327,7 +329,7 @@ impl Replicas {
         self.response_handler().on_fetch_answer(id, version, body, agenda, world)
     }
 
-    pub fn on_offsets_failure(&mut self, key: PartitionKey) {
-        self.fetchers.on_offsets_failure(key, &self.table, &mut self.purgatory)
+    pub fn on_offsets_failure(&mut self, key: PartitionKey, world: &World<'_>) {
+        self.fetchers.on_offsets_failure(key, &self.table, &mut self.purgatory, world)
     }
 }

@@ -9,6 +9,7 @@ use protocol::error::ErrorCode;
 use protocol::{NodeId, Offset, PartitionKey};
 use replication::{Fetcher, Halt, Limits, Partition, SourceFetch};
 
+use super::responses::ask_offset;
 use super::sources::{AHEAD_BACKOFF_MS, SourceBroker, SourceBrokers, SourceRoute, is_source};
 use crate::limits::{fetchers_per_leader, fetchers_per_source_broker};
 use crate::links::{Failure, Peer, Purpose};
@@ -19,6 +20,8 @@ use crate::replicas::{Outcome, PeerRequest, ReplicaTable, World};
 
 /// A leader that refuses connections is down or starting. A metadata update will show which.
 const REFUSED_BACKOFF_MS: i64 = 50;
+/// A follower checks this often whether its lowered log start is on disk.
+const PENDING_START_BACKOFF_MS: i64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FetcherId {
@@ -333,9 +336,18 @@ fn send_fetch(
         return;
     }
     let mut position = |key: PartitionKey| {
-        let partition = table.partition(key)?;
+        let partition = table.partition(key).ok_or(i64::MAX)?;
+        if partition.must_ask_start() {
+            outcomes.push(ask_offset(&partition, id.leader, peer.clone(), true, world));
+            return Err(world.now.mono_ms + world.config.request_timeout_ms);
+        }
+        if partition.log().has_pending_start() {
+            drop(partition);
+            table.visit(key).into_iter().for_each(|mut replica| _ = replica.partition.log_mut().poll_lowered_start());
+            return Err(world.now.mono_ms + PENDING_START_BACKOFF_MS);
+        }
         let may_fetch = partition.log().ackable_end() >= partition.log().end_offset() || source.is_some();
-        may_fetch.then(|| partition.upstream_position())
+        may_fetch.then(|| partition.upstream_position()).ok_or(i64::MAX)
     };
     let encode = |request| match source {
         Some(source) => source.translate_request(request),
@@ -384,7 +396,7 @@ mod tests {
         let mut fetchers = following(4, "");
         let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1, response_max_bytes: 1 };
         let mut position = |_| {
-            Some(FetchPosition {
+            Ok(FetchPosition {
                 offset: Offset::ZERO,
                 log_start: Offset::ZERO,
                 last_epoch: LeaderEpoch::ZERO,

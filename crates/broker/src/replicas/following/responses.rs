@@ -16,6 +16,7 @@ use storage::quarantine::Reason;
 use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Log, Payload, StorageError, Truncation};
 
 use super::fetchers::{FetcherId, Fetchers};
+use crate::links::Peer;
 use crate::replicas::pacing::{Chunk, Pacer};
 use crate::replicas::throttles::Throttles;
 use crate::replicas::upkeep::rollback::RollbackGuard;
@@ -25,6 +26,8 @@ use crate::replicas::{Agenda, LogDirs, Notice, Outcome, PeerRequest, Purgatory, 
 const METADATA_BACKOFF_MS: i64 = 20;
 /// A follower whose disk is behind drops the fetched records and asks again after this time.
 const CONGESTION_BACKOFF_MS: i64 = 50;
+/// A follower that cannot fetch without its leader's log start repeats a failed ListOffsets request after this time.
+const OFFSETS_BACKOFF_MS: i64 = 100;
 /// Only an operator can end a denial, and each attempt logs a warning.
 const DENIAL_BACKOFF_MS: i64 = 10_000;
 
@@ -184,8 +187,7 @@ impl ResponseHandler<'_> {
         let partition = &mut replica.partition;
         let (log_start, high_watermark) = (Offset(data.log_start_offset), Offset(data.high_watermark));
         let start = tagged_start(log_start, &data.unknown_tags);
-        // A tiered log that has lost its remote head gets it back like a new replica.
-        if partition.log().config().is_tiered && partition.log().is_empty_above(log_start) {
+        if lacks_remote_head(partition.log(), log_start) {
             let start = start.unwrap_or(LeaderStart::requested(log_start));
             self.notices.push(Notice::Truncate(key, Truncation::StartOver(start)));
             return later(backoff_ms);
@@ -353,6 +355,29 @@ impl ResponseHandler<'_> {
     }
 }
 
+/// Builds a follower's ListOffsets request. The response to one for the log end leads to another for the log start.
+#[cold]
+pub(super) fn ask_offset(
+    partition: &Partition,
+    leader: NodeId,
+    peer: Peer,
+    asks_latest: bool,
+    world: &World<'_>,
+) -> Outcome {
+    let key = partition.key;
+    let asked = ListOffsetsPartition {
+        partition_index: key.partition,
+        current_leader_epoch: partition.leader_epoch().0,
+        timestamp: if asks_latest { list_offsets_timestamp::LATEST } else { list_offsets_timestamp::EARLIEST },
+        ..Default::default()
+    };
+    let topic =
+        ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
+    let request = ListOffsetsRequest { replica_id: world.config.node_id.0, topics: vec![topic], ..Default::default() };
+    let position = (partition.leader_epoch(), partition.log().end_offset());
+    Outcome::Send(PeerRequest::ListOffsets { query: OffsetQuery { leader, key, asks_latest, position }, peer, request })
+}
+
 impl Fetchers {
     /// Rule 15: the local log end is outside the leader's log.
     pub fn ask_offset(
@@ -366,26 +391,9 @@ impl Fetchers {
         world: &World<'_>,
     ) {
         let Some(peer) = self.id_of(leader, key).peer(world) else {
-            return self.on_offsets_failure(key, table, purgatory);
+            return self.on_offsets_failure(key, table, purgatory, world);
         };
-        let Some(partition) = table.partition(key) else { return };
-        let asked = ListOffsetsPartition {
-            partition_index: key.partition,
-            current_leader_epoch: partition.leader_epoch().0,
-            timestamp: if asks_latest { list_offsets_timestamp::LATEST } else { list_offsets_timestamp::EARLIEST },
-            ..Default::default()
-        };
-        let topic =
-            ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
-        let request =
-            ListOffsetsRequest { replica_id: world.config.node_id.0, topics: vec![topic], ..Default::default() };
-        let query = OffsetQuery {
-            leader,
-            key,
-            asks_latest,
-            position: (partition.leader_epoch(), partition.log().end_offset()),
-        };
-        outcomes.push(Outcome::Send(PeerRequest::ListOffsets { query, peer, request }));
+        outcomes.extend(table.partition(key).map(|partition| ask_offset(&partition, leader, peer, asks_latest, world)));
     }
 
     /// Returns the truncation that the leader's offset requires.
@@ -410,12 +418,20 @@ impl Fetchers {
             return Some(Truncation::To(offset, reason));
         } else if asks_latest {
             self.ask_offset(leader, key, false, table, purgatory, outcomes, world);
-        } else if offset > end {
-            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end.0, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
-            return Some(Truncation::StartOver(leader_start(offset, &part.unknown_tags)));
         } else {
+            replica.partition.start_asked_epoch = position.0;
+            let start = leader_start(offset, &part.unknown_tags);
+            if offset > end {
+                tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end.0, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
+                return Some(Truncation::StartOver(start));
+            }
+            let log = replica.partition.log_mut();
+            if lacks_remote_head(log, offset) {
+                return Some(Truncation::StartOver(start));
+            }
+            log.lower_start_if_empty(offset);
             let first = EpochEntry { epoch: LeaderEpoch(part.leader_epoch), start_offset: offset };
-            failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
+            failures.extend(log.adopt_first_epoch(first).err());
             self.resume_fetching(leader, key, table, purgatory);
         }
         None
@@ -435,7 +451,7 @@ impl Fetchers {
         purgatory: &mut Purgatory,
         world: &World<'_>,
     ) {
-        self.on_offsets_failure(query.key, table, purgatory);
+        self.on_offsets_failure(query.key, table, purgatory, world);
         self.back_off(query.leader, query.key, world.now.mono_ms + DENIAL_BACKOFF_MS);
         if let Some(partition) = table.partition(query.key) {
             tracing::warn!(topic = %partition.topic, partition = query.key.partition, leader = query.leader.0, "the follower cannot catch up, because its leader denies ListOffsets; grant this broker DESCRIBE on the topic");
@@ -443,11 +459,26 @@ impl Fetchers {
     }
 
     /// Resumes fetching a partition that was paused for the ListOffsets request.
-    pub fn on_offsets_failure(&mut self, key: PartitionKey, table: &ReplicaTable, purgatory: &mut Purgatory) {
-        if let Some(leader) = table.partition(key).and_then(|p| p.followed_leader()) {
-            self.resume_fetching(leader, key, table, purgatory);
+    pub fn on_offsets_failure(
+        &mut self,
+        key: PartitionKey,
+        table: &ReplicaTable,
+        purgatory: &mut Purgatory,
+        world: &World<'_>,
+    ) {
+        let follower = table.partition(key).and_then(|p| Some((p.followed_leader()?, p.must_ask_start())));
+        let Some((leader, asks_again)) = follower else { return };
+        self.resume_fetching(leader, key, table, purgatory);
+        if asks_again {
+            self.back_off(leader, key, world.now.mono_ms + OFFSETS_BACKOFF_MS);
         }
     }
+}
+
+/// A tiered log that has lost its remote head gets it back like a new replica.
+#[inline]
+fn lacks_remote_head(log: &Log, leader_start: Offset) -> bool {
+    log.config().is_tiered && log.is_empty_above(leader_start)
 }
 
 fn ends_in_hole(log: &Log, end: Offset) -> bool {

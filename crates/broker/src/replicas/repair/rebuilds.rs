@@ -178,7 +178,9 @@ impl Rebuilds {
             .table
             .partition(key)
             .is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
-        if awaits_election || cx.table.is_lent(key) {
+        // A crash during the rebuild would bring back the start that the log had before it was lowered.
+        let awaits_start = cx.table.partition_mut(key).is_some_and(|p| p.log_mut().poll_lowered_start());
+        if awaits_election || awaits_start || cx.table.is_lent(key) {
             self.restart(key, world.now.mono_ms + BUSY_MS);
             return None;
         }
