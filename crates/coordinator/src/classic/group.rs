@@ -107,6 +107,8 @@ pub(crate) struct ClassicGroup {
     pub joined_since: bool,
     /// The assignment of this generation is being written.
     pub is_writing: bool,
+    /// See [`ClassicGroup::record_before_rebalance`].
+    pub rebalances_on_load: bool,
     /// The time of the last state change. Records written before Kafka 2.1 do not have it.
     pub state_since_ms: Option<i64>,
     /// The number of members that support each protocol.
@@ -138,6 +140,7 @@ impl ClassicGroup {
             initial_until_ms: None,
             joined_since: false,
             is_writing: false,
+            rebalances_on_load: false,
             state_since_ms: Some(now.wall_ms),
             protocol_counts: BTreeMap::new(),
             joined: 0,

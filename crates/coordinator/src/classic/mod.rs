@@ -120,7 +120,7 @@ impl GroupKind for ClassicGroup {
         // Sessions restart here because the shard accepts no heartbeats while it loads.
         self.members.values_mut().for_each(|member| member.touch(now));
         self.set_timer(self.next_deadline(), cx);
-        if self.members.len() > cx.config.size_max {
+        if std::mem::take(&mut self.rebalances_on_load) || self.members.len() > cx.config.size_max {
             self.prepare_rebalance(cx, now);
         }
     }

@@ -21,6 +21,14 @@ impl ClassicGroup {
         group_record(&self.id, Some(&self.to_value(&self.assignments())))
     }
 
+    /// Returns a record without a leader, which makes a coordinator rebalance the group after it has loaded it. Kafka accepts
+    /// such a record, and takes the first member for the leader.
+    // DIFFERS: The rebalance after a downgrade survives a change of coordinator. Kafka loads a stable group, in which the partitions
+    // of the member that has left have no owner.
+    pub fn record_before_rebalance(&self) -> Record {
+        group_record(&self.id, Some(&GroupMetadataValue { leader: None, ..self.to_value(&self.assignments()) }))
+    }
+
     /// Builds the group's record value. `assignments` may belong to a generation that is not stable yet.
     pub fn to_value(&self, assignments: &BTreeMap<String, Vec<u8>>) -> GroupMetadataValue<'static> {
         let protocol = self.protocol.clone().unwrap_or_default();
@@ -80,6 +88,7 @@ impl ClassicGroup {
         // Another implementation may have written the record. It may name a leader that is not a member, or list an
         // instance id twice.
         let leader = value.leader.as_ref().map(|l| l.clone().into_owned());
+        group.rebalances_on_load = leader.is_none() && !group.members.is_empty();
         group.leader = leader.filter(|leader| group.members.contains_key(leader)).or(group.leader);
         let instances = group.members.iter().filter_map(|(id, m)| Some((m.instance.clone()?, id.clone())));
         group.static_members = instances.collect();

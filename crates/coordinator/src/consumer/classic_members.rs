@@ -72,7 +72,8 @@ impl ConsumerGroup {
         member.session_end_ms = now.mono_ms + i64::from(request.session_timeout_ms);
         let response = join_response(request, &update.id, member.current.epoch);
         let downgraded = if downgrades {
-            Some(self.downgrade_after_join(cluster, cx, now))
+            // The member gets its response without waiting for the others, and learns of a rebalance from its SyncGroup.
+            Some(self.downgrade(&BTreeSet::new(), cluster, cx, now))
         } else {
             member.join_until_ms = None;
             member.sync_until_ms = Some(now.mono_ms + i64::from(member.info.rebalance_timeout_ms.max(0)));
@@ -82,17 +83,6 @@ impl ConsumerGroup {
         };
         cx.respond_when_committed(&request.group_id, token, Response::Join(response));
         Ok(downgraded)
-    }
-
-    /// The joining member gets its response without waiting for the others, and learns of a rebalance from its
-    /// SyncGroup. No rebalance is needed if all members have reached the latest assignment.
-    fn downgrade_after_join(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> ClassicGroup {
-        let mut classic = self.downgrade(&BTreeSet::new(), cluster, cx, now);
-        let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
-        if self.assignment_epoch != self.epoch || !self.members.values().all(is_reconciled) {
-            classic.rebalance(cx, now);
-        }
-        classic
     }
 
     /// Handles SyncGroup. The response has those of the member's target partitions that no other member still owns.

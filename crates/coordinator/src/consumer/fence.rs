@@ -89,9 +89,7 @@ impl ConsumerGroup {
         now: Now,
     ) -> Option<ClassicGroup> {
         if self.downgrades_without(ids, &cx.config) {
-            let mut classic = self.downgrade(ids, cluster, cx, now);
-            classic.rebalance(cx, now);
-            return Some(classic);
+            return Some(self.downgrade(ids, cluster, cx, now));
         }
         let mut changes = Changes::new(&self.id);
         for id in ids {

@@ -80,20 +80,26 @@ impl ConsumerGroup {
         }
         // DIFFERS: A cooperative member keeps the partitions that its last JoinGroup reported as owned, because it reads them
         // during a rebalance. Kafka converts only the assignment, and can give those partitions to a second member.
+        let mut is_settled = classic.state == GroupState::Stable;
         for (id, owned) in claims {
-            group.give_free_partitions(id, &owned, cluster);
+            is_settled &= !group.give_free_partitions(id, &owned, cluster);
         }
-        group.metadata_hash = group.current_metadata_hash(cluster);
+        // DIFFERS: An upgrade during a rebalance leaves the group without a metadata hash, so its first heartbeat bumps the epoch.
+        // Kafka computes no assignment if that heartbeat only replaces a static member, and partitions stay without an owner.
+        if is_settled {
+            group.metadata_hash = group.current_metadata_hash(cluster);
+        }
         Ok(group)
     }
 
     /// Adds those of the partitions that exist and have no owner to a converted member's current and target assignments.
-    fn give_free_partitions(&mut self, id: &str, partitions: &Partitions, cluster: &dyn ClusterView) {
-        let mut target = self.target.remove(id).unwrap_or_default();
+    /// Returns whether there were any.
+    fn give_free_partitions(&mut self, id: &str, partitions: &Partitions, cluster: &dyn ClusterView) -> bool {
+        let (mut target, mut has_grown) = (self.target.remove(id).unwrap_or_default(), false);
         for (topic, partitions) in partitions {
             let existing = partitions.range(0..cluster.partition_count(*topic).unwrap_or(0));
             for partition in existing.filter(|partition| self.owner(*topic, **partition).is_none()) {
-                target.entry(*topic).or_default().insert(*partition);
+                has_grown |= target.entry(*topic).or_default().insert(*partition);
             }
         }
         let epoch = self.epoch;
@@ -109,6 +115,7 @@ impl ConsumerGroup {
         };
         self.set_current(id, current);
         self.target.insert(id.to_owned(), target);
+        has_grown
     }
 
     /// Deletes the classic group and adds the records of the members that this group took over from it.
@@ -148,7 +155,8 @@ impl ConsumerGroup {
         true
     }
 
-    /// Writes the conversion and returns the classic group. It is stable, and each member has the partitions that it owns.
+    /// Writes the conversion and returns the classic group. It rebalances, unless all members stay and have reached the latest
+    /// assignment.
     pub(super) fn downgrade(
         &mut self,
         leaving: &BTreeSet<String>,
@@ -159,10 +167,16 @@ impl ConsumerGroup {
         self.on_removed(cx);
         let mut records = self.tombstones();
         let mut classic = self.to_classic_group(leaving, cluster, now);
-        records.push(classic.record());
+        let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
+        let is_settled =
+            leaving.is_empty() && self.assignment_epoch == self.epoch && self.members.values().all(is_reconciled);
+        records.push(if is_settled { classic.record() } else { classic.record_before_rebalance() });
         tracing::info!(group = self.id, members = classic.members.len(), "consumer group becomes a classic group");
         cx.write_group(&self.id, records);
         classic.set_timer(classic.next_deadline(), cx);
+        if !is_settled {
+            classic.rebalance(cx, now);
+        }
         classic
     }
 
@@ -179,8 +193,8 @@ impl ConsumerGroup {
         let protocol = classic.protocol.clone().unwrap_or_default();
         for (id, member) in &mut classic.members {
             let version = protocol_version(&member.metadata(&protocol));
-            // DIFFERS: Kafka records the target assignment. A second upgrade then takes a partition that a member has yet to
-            // revoke for free, and gives it to another member.
+            // DIFFERS: A downgrade records the partitions that each member owns. Kafka records the target assignment, so a second
+            // upgrade can give another member a partition that has yet to be revoked.
             let current = self.members.get(id).map(|member| &member.current);
             let mut owned = Partitions::new();
             for (topic, partitions) in current.into_iter().flat_map(|c| c.assigned.iter().chain(&c.revoking)) {

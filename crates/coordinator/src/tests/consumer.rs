@@ -493,6 +493,7 @@ fn a_classic_group_becomes_a_consumer_group_and_back() {
     let generation = joined.generation_id;
     assert_eq!(b.heartbeat(&classic, generation), ErrorCode::RebalanceInProgress);
     b.fail_over();
+    assert_eq!(b.heartbeat(&classic, generation), ErrorCode::RebalanceInProgress, "two partitions have no owner");
     let token = b.join_classic(&classic, None, &owned);
     let joined = b.joined(token);
     assert_eq!((joined.error_code, joined.members.len()), (0, 1), "it leads a classic group again");
@@ -536,6 +537,23 @@ fn an_upgrade_during_a_cooperative_rebalance_leaves_a_member_the_partitions_that
     assert_eq!(b.joined(token).generation_id, new.epoch);
     b.send_heartbeat(&mut new);
     assert!(!new.assignment.is_empty(), "the classic member has revoked its partitions");
+}
+
+#[test]
+fn an_upgrade_by_a_static_member_completes_the_rebalance_that_waited_for_it() {
+    let mut b = harness();
+    b.cluster.put(1, "t", 4);
+    let classic = b.start_classic_group();
+    let token = b.join_classic("", Some("i"), &Owned::new());
+    b.join_classic(&classic, None, &Owned::new());
+    let joined = b.joined(token);
+    let token = b.sync(&classic, joined.generation_id, &[]);
+    assert_eq!(b.synced(token).0, ErrorCode::None);
+    assert_eq!(b.leave(&[&classic]), [ErrorCode::None]);
+
+    let mut new = Client { instance: Some("i".to_owned()), ..Client::new("new", &["t"]) };
+    b.balance(&mut [&mut new]);
+    assert_eq!(new.owned.len(), 4);
 }
 
 #[test]
