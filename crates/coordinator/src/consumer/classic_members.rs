@@ -72,7 +72,7 @@ impl ConsumerGroup {
         member.session_end_ms = now.mono_ms + i64::from(request.session_timeout_ms);
         let response = join_response(request, &update.id, member.current.epoch);
         let downgraded = if downgrades {
-            // The member gets its response without waiting for the others, and learns of a rebalance from its SyncGroup.
+            // The member gets its response without waiting for the others, and learns of the rebalance from its SyncGroup.
             Some(self.downgrade(&BTreeSet::new(), cluster, cx, now))
         } else {
             member.join_until_ms = None;

@@ -78,28 +78,32 @@ impl ConsumerGroup {
                 new.session_end_ms = now.mono_ms + member.session_timeout_ms;
             }
         }
-        // DIFFERS: A cooperative member keeps the partitions that its last JoinGroup reported as owned, because it reads them
-        // during a rebalance. Kafka converts only the assignment, and can give those partitions to a second member.
-        let mut is_settled = classic.state == GroupState::Stable;
-        for (id, owned) in claims {
-            is_settled &= !group.give_free_partitions(id, &owned, cluster);
-        }
-        // DIFFERS: An upgrade during a rebalance leaves the group without a metadata hash, so its first heartbeat bumps the epoch.
-        // Kafka computes no assignment if that heartbeat only replaces a static member, and partitions stay without an owner.
-        if is_settled {
+        // DIFFERS: An upgrade during a rebalance, or with unassigned partitions, leaves the group without a metadata hash, so its first
+        // heartbeat bumps the epoch. Kafka computes no assignment if that heartbeat only replaces a static member.
+        if classic.state == GroupState::Stable && group.owns_all_partitions(cluster) {
             group.metadata_hash = group.current_metadata_hash(cluster);
         }
+        // DIFFERS: After an upgrade, a cooperative member keeps the partitions that its last JoinGroup reported as owned, because it
+        // reads them during a rebalance. Kafka converts only the assignment, and can give those partitions to a second member.
+        claims.iter().for_each(|(id, owned)| group.give_free_partitions(id, owned, cluster));
         Ok(group)
     }
 
+    /// Whether each partition of the topics that the members subscribe to by name has an owner.
+    fn owns_all_partitions(&self, cluster: &dyn ClusterView) -> bool {
+        let names: BTreeSet<&String> = self.members.values().flat_map(|member| &member.info.topics).collect();
+        names.iter().filter_map(|name| cluster.topic_id(name)).all(|topic| {
+            (0..cluster.partition_count(topic).unwrap_or(0)).all(|partition| self.owner(topic, partition).is_some())
+        })
+    }
+
     /// Adds those of the partitions that exist and have no owner to a converted member's current and target assignments.
-    /// Returns whether there were any.
-    fn give_free_partitions(&mut self, id: &str, partitions: &Partitions, cluster: &dyn ClusterView) -> bool {
-        let (mut target, mut has_grown) = (self.target.remove(id).unwrap_or_default(), false);
+    fn give_free_partitions(&mut self, id: &str, partitions: &Partitions, cluster: &dyn ClusterView) {
+        let mut target = self.target.remove(id).unwrap_or_default();
         for (topic, partitions) in partitions {
             let existing = partitions.range(0..cluster.partition_count(*topic).unwrap_or(0));
             for partition in existing.filter(|partition| self.owner(*topic, **partition).is_none()) {
-                has_grown |= target.entry(*topic).or_default().insert(*partition);
+                target.entry(*topic).or_default().insert(*partition);
             }
         }
         let epoch = self.epoch;
@@ -115,7 +119,6 @@ impl ConsumerGroup {
         };
         self.set_current(id, current);
         self.target.insert(id.to_owned(), target);
-        has_grown
     }
 
     /// Deletes the classic group and adds the records of the members that this group took over from it.
@@ -155,8 +158,9 @@ impl ConsumerGroup {
         true
     }
 
-    /// Writes the conversion and returns the classic group. It rebalances, unless all members stay and have reached the latest
-    /// assignment.
+    /// Writes the conversion and returns the classic group. It has begun a rebalance.
+    // DIFFERS: Every downgrade leads to a rebalance. Kafka skips it if a static member returns with the classic protocol, but then no
+    // member knows that it is the leader, and nobody assigns the partitions that are added later.
     pub(super) fn downgrade(
         &mut self,
         leaving: &BTreeSet<String>,
@@ -167,16 +171,11 @@ impl ConsumerGroup {
         self.on_removed(cx);
         let mut records = self.tombstones();
         let mut classic = self.to_classic_group(leaving, cluster, now);
-        let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
-        let is_settled =
-            leaving.is_empty() && self.assignment_epoch == self.epoch && self.members.values().all(is_reconciled);
-        records.push(if is_settled { classic.record() } else { classic.record_before_rebalance() });
+        records.push(classic.record_before_rebalance());
         tracing::info!(group = self.id, members = classic.members.len(), "consumer group becomes a classic group");
         cx.write_group(&self.id, records);
         classic.set_timer(classic.next_deadline(), cx);
-        if !is_settled {
-            classic.rebalance(cx, now);
-        }
+        classic.rebalance(cx, now);
         classic
     }
 

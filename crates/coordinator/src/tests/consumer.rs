@@ -540,20 +540,23 @@ fn an_upgrade_during_a_cooperative_rebalance_leaves_a_member_the_partitions_that
 }
 
 #[test]
-fn an_upgrade_by_a_static_member_completes_the_rebalance_that_waited_for_it() {
-    let mut b = harness();
-    b.cluster.put(1, "t", 4);
-    let classic = b.start_classic_group();
-    let token = b.join_classic("", Some("i"), &Owned::new());
-    b.join_classic(&classic, None, &Owned::new());
-    let joined = b.joined(token);
-    let token = b.sync(&classic, joined.generation_id, &[]);
-    assert_eq!(b.synced(token).0, ErrorCode::None);
-    assert_eq!(b.leave(&[&classic]), [ErrorCode::None]);
-
-    let mut new = Client { instance: Some("i".to_owned()), ..Client::new("new", &["t"]) };
-    b.balance(&mut [&mut new]);
-    assert_eq!(new.owned.len(), 4);
+fn an_upgrade_by_a_static_member_assigns_the_partitions_that_have_no_owner() {
+    for has_left in [false, true] {
+        let mut b = harness();
+        b.cluster.put(1, "t", 4);
+        let classic = b.start_classic_group();
+        let token = b.join_classic("", Some("i"), &Owned::new());
+        b.join_classic(&classic, None, &Owned::new());
+        let generation = b.joined(token).generation_id;
+        let token = b.sync(&classic, generation, &[]);
+        assert_eq!(b.synced(token).0, ErrorCode::None, "the leader has assigned nothing");
+        if has_left {
+            assert_eq!(b.leave(&[&classic]), [ErrorCode::None]);
+        }
+        let mut new = Client { instance: Some("i".to_owned()), ..Client::new("new", &["t"]) };
+        assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
+        assert_eq!(new.assignment.len(), if has_left { 4 } else { 2 });
+    }
 }
 
 #[test]
@@ -579,8 +582,9 @@ fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_
     let joined = b.joined(token);
     assert!(b.shard.is_classic_group("g"));
     assert_eq!((joined.error_code, joined.generation_id), (0, generation));
-    assert_eq!(b.assigned(&joined.member_id, generation), old.owned);
-    assert_eq!(b.heartbeat(&other, generation), ErrorCode::None, "nothing changed for it");
+    let token = b.sync(&joined.member_id, generation, &[]);
+    assert_eq!(b.synced(token).0, ErrorCode::RebalanceInProgress, "the members have yet to learn who leads them");
+    assert_eq!(b.heartbeat(&other, generation), ErrorCode::RebalanceInProgress);
 }
 
 #[test]
