@@ -71,7 +71,9 @@ impl Log {
         // The line may be from before the start fell, unless the epochs show a deletion beyond the unconfirmed offsets.
         let has_fallen =
             self.unconfirmed_offsets().is_some_and(|hole| hole.start < self.log_start && confirmed <= hole.end);
-        let is_explained = checkpoint.max(Offset::ZERO) >= first && !has_fallen;
+        // So may a tiered log's line above its epochs, which are written first and are the only evidence of the remote head.
+        let has_head = self.config.is_tiered && epochs_start.is_some_and(|start| start < first);
+        let is_explained = checkpoint.max(Offset::ZERO) >= first && !has_fallen && !has_head;
         // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
         let has_moved_epochs = match epochs_start {
             Some(start) if !is_explained && start > first => self.epoch_of(first)?.is_some(),

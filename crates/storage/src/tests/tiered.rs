@@ -58,6 +58,31 @@ fn a_crash_leaves_a_replica_before_or_behind_remote_storage_and_never_between() 
 }
 
 #[test]
+fn a_line_from_before_the_start_fell_does_not_hide_the_remote_head() {
+    for line in [3, 5, 20] {
+        let disk = MemDisk::new();
+        let mut log = filled(&disk, 100, 9);
+        log.offload(Offset(3), NOW).expect("memory");
+        drop(log);
+        disk.paths()
+            .iter()
+            .filter(|path| path.extension().is_some_and(|e| e == "deleted"))
+            .for_each(|path| disk.remove_file(path).expect("memory"));
+        let options = OpenOptions {
+            topic_id: None,
+            evidence: Evidence::SameBoot,
+            recovery_point: Offset::ZERO,
+            log_start_offset: Offset(line),
+            epochs_checksum: None,
+            now: NOW,
+        };
+        let mut log = Log::open(Arc::new(disk.clone()), Path::new(DIR), tiered(100), &options).expect("opens");
+        log.recover_remote_head();
+        assert_eq!((log.remote_head(), log.holes().len()), (Offset::ZERO..Offset(3), 0), "{line}");
+    }
+}
+
+#[test]
 fn the_copy_of_a_move_starts_only_where_it_has_a_segment() {
     let (mut original, mut copy) = (filled(&MemDisk::new(), 240, 9), filled(&MemDisk::new(), 160, 9));
     original.offload(Offset(3), NOW).expect("memory");

@@ -274,7 +274,7 @@ impl Replicas {
     }
 
     pub fn on_offsets_answer(&mut self, query: OffsetQuery, version: i16, body: &[u8], world: &World<'_>) {
-        let key = query.key;
+        let (key, leader) = (query.key, query.leader);
         let response: Option<ListOffsetsResponse<'_>> = decode_all(body, version).ok();
         let part = response.as_ref().and_then(|r| r.topics.first()).and_then(|t| t.partitions.first());
         if part.is_some_and(|part| part.error_code == ErrorCode::TopicAuthorizationFailed as i16) {
@@ -294,7 +294,11 @@ impl Replicas {
             world,
         );
         match truncation {
-            Some(truncation) => self.truncate(key, truncation, world),
+            Some(truncation) => {
+                // The truncation ends this backoff, unless a repair or the end of a move interrupts it.
+                self.fetchers.back_off(leader, key, world.now.mono_ms + world.config.replica_fetch_backoff_ms);
+                self.truncate(key, truncation, world);
+            }
             // A lowered log start leaves a hole.
             None => self.check_damage(key, world),
         }
