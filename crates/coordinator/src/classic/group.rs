@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
+use crate::cluster::ClusterView;
 use crate::context::Context;
-use crate::embedded_protocol::{CONSUMER_PROTOCOL, read_subscription};
+use crate::embedded_protocol::{CONSUMER_PROTOCOL, read_assignment, read_subscription};
 use crate::events::{ClientInfo, RebalanceEvent};
 use crate::footprint::{of_client, of_protocols, of_texts};
 use crate::machine::Token;
@@ -293,6 +294,24 @@ impl ClassicGroup {
     /// no effect yet.
     pub fn update_consumed_topics(&mut self) {
         self.consumed = self.read_consumed();
+    }
+
+    /// Whether the assignments omit a partition of a subscribed topic. It is false if they cannot be parsed.
+    pub fn has_unassigned_partitions(&self, cluster: &dyn ClusterView) -> bool {
+        let count_of = |name: &str| cluster.partition_count(cluster.topic_id(name)?);
+        let mut unassigned: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+        for name in self.consumed.iter().flatten() {
+            unassigned.extend(count_of(name).map(|count| (name.as_str(), (0..count).collect())));
+        }
+        for member in self.members.values().filter(|member| !member.assignment.is_empty()) {
+            let Some(assignment) = read_assignment(&member.assignment) else { return false };
+            for topic in &assignment.assigned_partitions {
+                if let Some(partitions) = unassigned.get_mut(&*topic.topic) {
+                    topic.partitions.iter().for_each(|partition| _ = partitions.remove(partition));
+                }
+            }
+        }
+        unassigned.values().any(|partitions| !partitions.is_empty())
     }
 
     fn read_consumed(&self) -> Option<BTreeSet<String>> {

@@ -8,6 +8,7 @@ use protocol::wire::Uuid;
 
 use super::group::{ClassicGroup, GroupState, MEMBERS_BYTES_MAX, Member, NEW_MEMBER_TIMEOUT_MS};
 use super::sync::refuse_sync;
+use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
 use crate::events::ClientInfo;
@@ -66,6 +67,7 @@ impl ClassicGroup {
         request: &JoinGroupRequest<'_>,
         version: i16,
         client: ClientInfo,
+        cluster: &dyn ClusterView,
         token: Token,
         cx: &mut Context,
         now: Now,
@@ -103,7 +105,11 @@ impl ClassicGroup {
             return Err((ErrorCode::GroupMaxSizeReached, member_id.to_owned()));
         }
         let join = JoinAttempt { protocol_type: request.protocol_type.clone().into_owned(), member, version, token };
-        if member_id.is_empty() { self.join_new(join, cx, now) } else { self.join_known(member_id, join, cx, now) }
+        if member_id.is_empty() {
+            self.join_new(join, cluster, cx, now)
+        } else {
+            self.join_known(member_id, join, cx, now)
+        }
     }
 
     /// Enforces `group.max.size`. During the join phase, only members that have rejoined count.
@@ -118,12 +124,18 @@ impl ClassicGroup {
         }
     }
 
-    fn join_new(&mut self, join: JoinAttempt, cx: &mut Context, now: Now) -> Result<(), JoinError> {
+    fn join_new(
+        &mut self,
+        join: JoinAttempt,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+        now: Now,
+    ) -> Result<(), JoinError> {
         let prefix = join.member.instance.as_ref().unwrap_or(&join.member.client.client_id);
         let new_id = format!("{prefix}-{}", hyphenated(cx.random_id()));
         if let Some(instance) = &join.member.instance {
             if let Some(old_id) = self.static_members.get(instance).cloned() {
-                self.replace_static(&old_id, new_id, join, cx, now);
+                self.replace_static(&old_id, new_id, join, cluster, cx, now);
                 return Ok(());
             }
         } else if join.version >= JoinGroupRequest::MEMBER_ID_REQUIRED_SINCE {
@@ -207,12 +219,20 @@ impl ClassicGroup {
         self.rebalance(cx, now);
     }
 
-    /// Replaces a static member that has restarted (KIP-345). The group rebalances only if its protocol changes. Other
+    /// Replaces a static member that has restarted (KIP-345). The group rebalances if its protocol changes. Other
     /// metadata is ignored, because it changes with every restart and a leader that sees changed topics requests a
     /// rebalance itself (KIP-814).
     // DIFFERS: a restarted static member is described with its current client id and host; Kafka keeps those of its
     // first start. If the old instance had not sent SyncGroup yet, the new one may send it instead.
-    fn replace_static(&mut self, old_id: &str, new_id: String, join: JoinAttempt, cx: &mut Context, now: Now) {
+    fn replace_static(
+        &mut self,
+        old_id: &str,
+        new_id: String,
+        join: JoinAttempt,
+        cluster: &dyn ClusterView,
+        cx: &mut Context,
+        now: Now,
+    ) {
         let was_leader = self.leader.as_deref() == Some(old_id);
         let owes_sync = self.unsynced.contains(old_id);
         let old = self.remove_member(old_id).expect("a static member is a member");
@@ -234,6 +254,11 @@ impl ClassicGroup {
             refuse_sync(waiting, ErrorCode::FencedInstanceId, cx);
         }
         if self.state != GroupState::Stable || self.select_protocol() != self.protocol {
+            return self.rebalance(cx, now);
+        }
+        // DIFFERS: A static leader's restart leads to a rebalance if a subscribed partition has no owner. Kafka skips it, and a leader
+        // does not notice the partitions that were added while it was down.
+        if was_leader && self.has_unassigned_partitions(cluster) {
             return self.rebalance(cx, now);
         }
         self.take_join(&new_id);

@@ -50,7 +50,7 @@ impl GroupShard {
             }
             _ => self
                 .classic_group_to_join(request, now)
-                .and_then(|(group, cx)| group.join(request, version, client, token, cx, now)),
+                .and_then(|(group, cx)| group.join(request, version, client, cluster, token, cx, now)),
         };
         if let Err((code, member_id)) = joined {
             classic::refuse_join(token, code, member_id, &mut self.cx);

@@ -439,22 +439,26 @@ impl Harness {
         self.advance(100);
         self.advance(100);
         assert_eq!(self.joined(token).generation_id, 1);
+        self.assign_four_partitions(&classic);
+        classic
+    }
+
+    fn assign_four_partitions(&mut self, member: &str) {
         let assignment = sync_group_request::SyncGroupRequestAssignment {
-            member_id: classic.clone().into(),
+            member_id: member.to_owned().into(),
             assignment: classic_assignment(&[0, 1, 2, 3]).into(),
             ..Default::default()
         };
         let request = SyncGroupRequest {
             group_id: "g".into(),
             generation_id: 1,
-            member_id: classic.clone().into(),
+            member_id: member.to_owned().into(),
             assignments: vec![assignment],
             ..Default::default()
         };
         self.shard.sync(&request, &self.cluster, Token(9_999), self.now);
         self.settle();
         self.answers.clear();
-        classic
     }
 }
 
@@ -556,6 +560,23 @@ fn an_upgrade_by_a_static_member_assigns_the_partitions_that_have_no_owner() {
         let mut new = Client { instance: Some("i".to_owned()), ..Client::new("new", &["t"]) };
         assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
         assert_eq!(new.assignment.len(), if has_left { 4 } else { 2 });
+    }
+}
+
+#[test]
+fn a_static_leader_that_restarts_rebalances_only_if_its_topic_has_grown() {
+    let mut b = harness();
+    b.cluster.put(1, "t", 4);
+    let token = b.join_classic("", Some("i"), &Owned::new());
+    b.advance(100);
+    b.advance(100);
+    let leader = b.joined(token).member_id;
+    b.assign_four_partitions(&leader);
+    for (partitions, generation) in [(4, 1), (6, 2)] {
+        b.cluster.put(1, "t", partitions);
+        let token = b.join_classic("", Some("i"), &Owned::new());
+        let joined = b.joined(token);
+        assert_eq!((joined.generation_id, joined.skip_assignment), (generation, partitions == 4));
     }
 }
 
