@@ -1,6 +1,6 @@
 //! Members of the classic protocol. They mostly act like a real client, and sometimes break the protocol.
 
-use super::pair::Answers;
+use super::pair::{Answers, TOPICS};
 use super::{Conversation, Fault};
 use crate::conversations::codec::Value;
 use crate::conversations::conversation::find;
@@ -157,7 +157,8 @@ fn heard(conversation: &mut Conversation<'_>, client: u64, api: &str, answers: &
     conversation.clients.insert(client, next);
 }
 
-/// Returns the leader's assignment: one partition per member, in the order of the members' metadata.
+/// Returns the leader's assignment. It deals all partitions of `la` and `lb` to the members, in the order of their metadata, because
+/// Zwirn rebalances if a static leader returns to partitions without an owner.
 fn assignments(joined: &Value) -> String {
     let member = |i: usize| {
         let at = |field: &str| find(joined, &format!("Members[{i}].{field}"));
@@ -166,14 +167,22 @@ fn assignments(joined: &Value) -> String {
     let mut members: Vec<(String, String)> = (0..).map_while(member).collect();
     members.sort();
     let assigned = |(i, (_, id)): (usize, &(String, String))| {
-        format!("{{MemberId:\"{id}\" Assignment:00000000000100026c61000000010000000{}ffffffff}} ", i % 3)
+        let topic = |(name, count): &(&str, i32)| {
+            let own: Vec<String> = (0..*count).skip(i).step_by(members.len()).map(|p| format!("{p:08x}")).collect();
+            format!("{}{:08x}{}", hex_string(name), own.len(), own.concat())
+        };
+        let topics: String = TOPICS[..2].iter().map(topic).collect();
+        format!("{{MemberId:\"{id}\" Assignment:000000000002{topics}ffffffff}} ")
     };
     members.iter().enumerate().map(assigned).collect()
 }
 
 /// `ConsumerProtocolSubscription` of version 0, with the client's number for its user data.
 fn subscription(topics: &[&str], client: u64) -> String {
-    let name =
-        |topic: &&str| format!("{:04x}{}", topic.len(), topic.bytes().map(|b| format!("{b:02x}")).collect::<String>());
-    format!("0000{:08x}{}000000010{client}", topics.len(), topics.iter().map(name).collect::<String>())
+    let names: String = topics.iter().map(|topic| hex_string(topic)).collect();
+    format!("0000{:08x}{names}000000010{client}", topics.len())
+}
+
+fn hex_string(text: &str) -> String {
+    format!("{:04x}{}", text.len(), text.bytes().map(|b| format!("{b:02x}")).collect::<String>())
 }

@@ -26,7 +26,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(30);
 const RULES: &str = include_str!("../../random-conversations.txt");
 /// The number of differences that are shown per response.
 const SHOWN_MAX: usize = 10;
-const TOPICS: [(&str, i32); 3] = [("la", 3), ("lb", 2), ("lc", 1)];
+pub(super) const TOPICS: [(&str, i32); 3] = [("la", 3), ("lb", 2), ("lc", 1)];
 const KAFKA: usize = 0;
 pub const SIDES: [usize; 2] = [KAFKA, 1];
 
