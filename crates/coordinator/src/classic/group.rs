@@ -296,11 +296,12 @@ impl ClassicGroup {
         self.consumed = self.read_consumed();
     }
 
-    /// Whether the assignments omit a partition of a subscribed topic. It is false if they cannot be parsed.
+    /// Whether the assignments omit a partition of a topic that a member subscribes to now. It is false if they cannot be parsed.
     pub fn has_unassigned_partitions(&self, cluster: &dyn ClusterView) -> bool {
         let count_of = |name: &str| cluster.partition_count(cluster.topic_id(name)?);
         let mut unassigned: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
-        for name in self.consumed.iter().flatten() {
+        let topics = self.read_consumed();
+        for name in topics.iter().flatten() {
             unassigned.extend(count_of(name).map(|count| (name.as_str(), (0..count).collect())));
         }
         for member in self.members.values().filter(|member| !member.assignment.is_empty()) {

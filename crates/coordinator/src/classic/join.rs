@@ -219,9 +219,8 @@ impl ClassicGroup {
         self.rebalance(cx, now);
     }
 
-    /// Replaces a static member that has restarted (KIP-345). The group rebalances if its protocol changes. Other
-    /// metadata is ignored, because it changes with every restart and a leader that sees changed topics requests a
-    /// rebalance itself (KIP-814).
+    /// Replaces a static member that has restarted (KIP-345, KIP-814). Its metadata changes with every restart, so the group
+    /// rebalances only for another protocol or for partitions without an owner.
     // DIFFERS: a restarted static member is described with its current client id and host; Kafka keeps those of its
     // first start. If the old instance had not sent SyncGroup yet, the new one may send it instead.
     fn replace_static(
@@ -256,9 +255,12 @@ impl ClassicGroup {
         if self.state != GroupState::Stable || self.select_protocol() != self.protocol {
             return self.rebalance(cx, now);
         }
-        // DIFFERS: A static leader's restart leads to a rebalance if a subscribed partition has no owner. Kafka skips it, and a leader
-        // does not notice the partitions that were added while it was down.
-        if was_leader && self.has_unassigned_partitions(cluster) {
+        // DIFFERS: A static member's restart leads to a rebalance if a subscribed partition has no owner. Kafka skips it, although the
+        // new instance does not know of topics and partitions that were added meanwhile, or of its predecessor's revocations.
+        if self.has_unassigned_partitions(cluster) {
+            // The next coordinator would fence a member id that no record has.
+            cx.write_group(&self.id, vec![self.record_before_rebalance()]);
+            self.report_rebalance(&new_id, "restarted while partitions had no owner", cx);
             return self.rebalance(cx, now);
         }
         self.take_join(&new_id);

@@ -386,7 +386,11 @@ fn subscription(topics: &[&str], owned: &Owned, cluster: &TestCluster) -> Vec<u8
 
 impl Harness {
     fn join_classic(&mut self, member: &str, instance: Option<&str>, owned: &Owned) -> Token {
-        let metadata = subscription(&["t"], owned, &self.cluster);
+        self.join_classic_with(&["t"], member, instance, owned)
+    }
+
+    fn join_classic_with(&mut self, topics: &[&str], member: &str, instance: Option<&str>, owned: &Owned) -> Token {
+        let metadata = subscription(topics, owned, &self.cluster);
         let protocol = JoinGroupRequestProtocol {
             name: "cooperative-sticky".into(),
             metadata: metadata.into(),
@@ -439,11 +443,11 @@ impl Harness {
         self.advance(100);
         self.advance(100);
         assert_eq!(self.joined(token).generation_id, 1);
-        self.assign_four_partitions(&classic);
+        self.assign_four_partitions(&classic, 1);
         classic
     }
 
-    fn assign_four_partitions(&mut self, member: &str) {
+    fn assign_four_partitions(&mut self, member: &str, generation_id: i32) {
         let assignment = sync_group_request::SyncGroupRequestAssignment {
             member_id: member.to_owned().into(),
             assignment: classic_assignment(&[0, 1, 2, 3]).into(),
@@ -451,7 +455,7 @@ impl Harness {
         };
         let request = SyncGroupRequest {
             group_id: "g".into(),
-            generation_id: 1,
+            generation_id,
             member_id: member.to_owned().into(),
             assignments: vec![assignment],
             ..Default::default()
@@ -571,13 +575,29 @@ fn a_static_leader_that_restarts_rebalances_only_if_its_topic_has_grown() {
     b.advance(100);
     b.advance(100);
     let leader = b.joined(token).member_id;
-    b.assign_four_partitions(&leader);
+    b.assign_four_partitions(&leader, 1);
     for (partitions, generation) in [(4, 1), (6, 2)] {
         b.cluster.put(1, "t", partitions);
         let token = b.join_classic("", Some("i"), &Owned::new());
         let joined = b.joined(token);
         assert_eq!((joined.generation_id, joined.skip_assignment), (generation, partitions == 4));
     }
+}
+
+#[test]
+fn a_static_member_that_restarts_with_another_topic_begins_a_rebalance_that_survives_a_failover() {
+    let mut b = harness();
+    b.cluster.put(1, "t", 4);
+    let leader = b.start_classic_group();
+    b.join_classic("", Some("i"), &Owned::new());
+    let token = b.join_classic(&leader, None, &Owned::new());
+    let generation = b.joined(token).generation_id;
+    b.assign_four_partitions(&leader, generation);
+    b.cluster.put(2, "other", 1);
+    b.join_classic_with(&["t", "other"], "", Some("i"), &Owned::new());
+    assert_eq!(b.heartbeat(&leader, generation), ErrorCode::RebalanceInProgress);
+    b.fail_over();
+    assert_eq!(b.heartbeat(&leader, generation), ErrorCode::RebalanceInProgress);
 }
 
 #[test]
