@@ -158,7 +158,7 @@ fn heard(conversation: &mut Conversation<'_>, client: u64, api: &str, answers: &
 }
 
 /// Returns the leader's assignment. It deals all partitions of `la` and `lb` to the members, in the order of their metadata, because
-/// Zwirn rebalances if a static leader returns to partitions without an owner.
+/// Zwirn rebalances if a static member returns to partitions without an owner.
 fn assignments(joined: &Value) -> String {
     let member = |i: usize| {
         let at = |field: &str| find(joined, &format!("Members[{i}].{field}"));

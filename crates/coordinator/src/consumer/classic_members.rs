@@ -64,13 +64,17 @@ impl ConsumerGroup {
             return fail(ErrorCode::GroupMaxSizeReached);
         }
         let update = MemberUpdate { id: member_id, replaces, info, owned: Some(owned) };
-        let mut changes = Changes::new(&self.id);
+        let (mut changes, epoch_before) = (Changes::new(&self.id), self.epoch);
         self.admit(&update, cluster, &mut changes, cx, now);
         changes.write(cx);
         let downgrades = update.replaces.is_some() && self.downgrades_without(&BTreeSet::new(), &cx.config);
+        if downgrades {
+            // The epoch becomes the generation. With a bumped one, the other members could not commit before they rejoin.
+            self.epoch = epoch_before;
+        }
         let member = self.members.get_mut(&update.id).expect("admitted above");
         member.session_end_ms = now.mono_ms + i64::from(request.session_timeout_ms);
-        let response = join_response(request, &update.id, member.current.epoch);
+        let response = join_response(request, &update.id, member.current.epoch.min(self.epoch));
         let downgraded = if downgrades {
             // The member gets its response without waiting for the others, and learns of the rebalance from its SyncGroup.
             Some(self.downgrade(&BTreeSet::new(), cluster, cx, now))

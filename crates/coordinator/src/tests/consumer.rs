@@ -619,7 +619,9 @@ fn a_static_member_that_goes_back_to_the_classic_protocol_does_not_wait_for_the_
     }
     assert_eq!((generation, b.assigned(&other, generation).len()), (old.epoch, 2));
 
-    let token = b.join_classic("", Some("i"), &Owned::new());
+    // A changed subscription does not change the generation that the other member knows.
+    b.advance(1_100);
+    let token = b.join_classic_with(&["t", "other"], "", Some("i"), &Owned::new());
     let joined = b.joined(token);
     assert!(b.shard.is_classic_group("g"));
     assert_eq!((joined.error_code, joined.generation_id), (0, generation));
