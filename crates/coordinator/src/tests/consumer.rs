@@ -568,6 +568,20 @@ fn an_upgrade_by_a_static_member_assigns_the_partitions_that_have_no_owner() {
 }
 
 #[test]
+fn an_upgrade_by_a_static_member_finishes_the_rebalance_that_its_first_join_began() {
+    let mut b = harness();
+    b.cluster.put(1, "t", 4);
+    let classic = b.start_classic_group();
+    b.join_classic("", Some("i"), &Owned::new());
+    let mut new = Client { instance: Some("i".to_owned()), ..Client::new("new", &["t"]) };
+    assert_eq!(b.send_heartbeat(&mut new), ErrorCode::None);
+    assert_eq!(b.heartbeat(&classic, 1), ErrorCode::RebalanceInProgress, "it has all four partitions");
+    b.join_classic(&classic, None, &Owned::new());
+    b.send_heartbeat(&mut new);
+    assert_eq!(new.assignment.len(), 2);
+}
+
+#[test]
 fn a_static_leader_that_restarts_rebalances_only_if_its_topic_has_grown() {
     let mut b = harness();
     b.cluster.put(1, "t", 4);
