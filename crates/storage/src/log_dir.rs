@@ -55,7 +55,7 @@ impl MetaProperties {
             return Ok(None);
         }
         let bytes = disk.read(&path)?;
-        let text = text::decode_text(&bytes);
+        let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
         let bad = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", path.display()));
         let entries: BTreeMap<&str, &str> = text
             .lines()

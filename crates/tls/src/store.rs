@@ -59,7 +59,7 @@ pub fn read(bytes: &[u8], password: Option<&str>, key_password: Option<&str>) ->
             Err(format!("is a JCEKS store; {how}"))
         }
         [0x30, ..] => read_pkcs12(bytes, password.unwrap_or_default()),
-        _ => match text::decode_text(bytes) {
+        _ => match encoding_rs::UTF_8.decode(bytes).0 {
             text if text.contains("-----BEGIN ") => read_pem(&text, key_password),
             _ => Err("is not JKS, PKCS12 or PEM".to_owned()),
         },

@@ -250,11 +250,11 @@ and UTF-8.
 
 ## File formats
 
-The server and the tools read properties, JAAS, PEM, JSON, CSV and payload files with LF or CRLF line ends, with a byte-order
-mark, or in UTF-16. Otherwise a properties file is Latin-1, as in Java, and other files are UTF-8.
+The server and the tools read properties, JAAS, PEM, JSON, CSV and payload files with LF or CRLF line ends. A byte-order
+mark selects UTF-8 or UTF-16. Without one, a properties file is Latin-1, as in Java, and other files are UTF-8.
 
 `--from-file` in `consumer-groups`, `share-groups`, `streams-groups` and `streams-application-reset` also reads what a
-spreadsheet saves: semicolons or tabs, Windows-1252, a title,
+spreadsheet saves: semicolons or tabs, a title,
 empty rows, and a header that names the columns (group, topic, partition, offset) in any order. It refuses numbers with
 thousands separators or an exponent, because they may be rounded or ambiguous.
 ";

@@ -7,8 +7,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use metadata::config::decode_node_properties;
-use text::{Encoding, decode_properties, decode_spreadsheet, decode_text};
+use encoding_rs::{Encoding, UTF_8, UTF_16LE};
+use metadata::config::{decode_node_properties, decode_properties, decode_text};
 
 /// A pipe can be read only once, but a tool may need its content in several places.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
@@ -22,14 +22,9 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Reads JSON, JAAS, PEM and other text.
+/// Reads JSON, CSV, JAAS, PEM and other text.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(decode_text(&read(path.as_ref())?))
-}
-
-/// Reads CSV.
-pub fn read_spreadsheet(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode_spreadsheet(&read(path.as_ref())?))
 }
 
 /// Reads the properties of a client.
@@ -51,13 +46,13 @@ pub fn lines(mut input: impl BufRead) -> impl Iterator<Item = Vec<u8>> {
         let mut line = Vec::new();
         input.read_until(b'\n', &mut line).ok()?;
         let encoding = *encoding.get_or_insert_with(|| {
-            let (encoding, rest) = Encoding::from_bom(&line).unwrap_or((Encoding::Utf8, &line));
-            line = rest.to_vec();
+            let (encoding, mark) = Encoding::for_bom(&line).unwrap_or((UTF_8, 0));
+            line.drain(..mark);
             encoding
         });
-        if encoding != Encoding::Utf8 {
+        if encoding != UTF_8 {
             finish_utf16_line(&mut input, &mut line, encoding).ok()?;
-            line = encoding.decode(&line).into_bytes();
+            line = encoding.decode_without_bom_handling(&line).0.into_owned().into_bytes();
         }
         if line.is_empty() {
             return None;
@@ -69,8 +64,8 @@ pub fn lines(mut input: impl BufRead) -> impl Iterator<Item = Vec<u8>> {
 }
 
 /// In UTF-16 the byte 0x0a is only half of a line feed, or half of another character.
-fn finish_utf16_line(input: &mut impl BufRead, line: &mut Vec<u8>, encoding: Encoding) -> io::Result<()> {
-    let line_feed = if encoding == Encoding::Utf16Le { b"\n\0" } else { b"\0\n" };
+fn finish_utf16_line(input: &mut impl BufRead, line: &mut Vec<u8>, encoding: &Encoding) -> io::Result<()> {
+    let line_feed = if encoding == UTF_16LE { b"\n\0" } else { b"\0\n" };
     while !(line.len().is_multiple_of(2) && line.ends_with(line_feed)) {
         let Some(byte) = input.fill_buf()?.first().copied() else { break };
         input.consume(1);

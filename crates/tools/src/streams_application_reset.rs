@@ -263,8 +263,7 @@ fn input_offsets(
         let current = ends.clone().into_iter().chain(reset::committed_offsets(client, group)?);
         Some(current.map(|(key, offset)| (key, offset.saturating_add(by))).collect())
     } else if let Some(path) = parsed.get("from-file")? {
-        let text =
-            crate::files::read_spreadsheet(path).map_err(|e| Exception(format!("java.io.IOException: {path}: {e}")))?;
+        let text = crate::files::read_text(path).map_err(|e| Exception(format!("java.io.IOException: {path}: {e}")))?;
         let plans = plan_file::parse(&text, &[group.to_owned()], parsed.is_native)
             .map_err(|why| Exception(format!("java.text.ParseException: {why}")));
         Some(plans?.remove(group).into_iter().flatten().collect())

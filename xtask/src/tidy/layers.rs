@@ -14,13 +14,12 @@ const EDGES: &[(&str, &[&str])] = &[
     ("faults", &[]),
     ("locks", &[]),
     ("hashing", &[]),
-    ("text", &[]),
     ("security", &["hashing"]),
     // L1: logs behind the trait Disk; the cluster's metadata and its controller.
-    ("storage", &["protocol", "text"]),
+    ("storage", &["protocol"]),
     // Segments in an object store, behind the trait ObjectStore.
     ("remote", &["protocol", "storage"]),
-    ("metadata", &["faults", "protocol", "security", "hashing", "text"]),
+    ("metadata", &["faults", "protocol", "security", "hashing"]),
     // The events that nodes record, and the explanations built from them.
     ("chronicle", &["protocol"]),
     // L2: the state machines, which do not depend on each other.
@@ -50,8 +49,8 @@ const EDGES: &[(&str, &[&str])] = &[
     // In-process clusters for tests, including the broker's own.
     ("testing", &["protocol", "extremes", "security", "storage", "remote", "metadata", "broker"]),
     // L4: the programs, and the crates that only they use.
-    ("tls", &["text"]),
-    ("credentials", &["security", "text", "tls"]),
+    ("tls", &[]),
+    ("credentials", &["security", "tls"]),
     ("stores", &["storage", "metadata", "remote"]),
     ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials", "stores"]),
     (
@@ -59,7 +58,6 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "protocol",
             "security",
-            "text",
             "storage",
             "metadata",
             "raft",

@@ -22,7 +22,7 @@ pub fn read(path: &PathBuf) -> Result<String, String> {
     File::open(path).map_err(failed)?.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     match bytes.len() as u64 > BYTES_MAX {
         true => Err(format!("{}: is too long", path.display())),
-        false => Ok(text::decode_text(&bytes)),
+        false => Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned()),
     }
 }
 

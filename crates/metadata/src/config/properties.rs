@@ -1,6 +1,6 @@
 //! The text format of a .properties file, as `java.util.Properties` reads it.
 
-use text::decode_properties;
+use encoding_rs::{Encoding, UTF_8, mem};
 
 /// One entry, in the order of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -9,6 +9,18 @@ pub struct Property {
     pub value: String,
     /// Where the entry begins, counted from 1.
     pub line: u32,
+}
+
+/// Decodes UTF-8, or the encoding that a byte-order mark names. Invalid sequences become U+FFFD, as in Java.
+// DIFFERS: Kafka reads a byte-order mark as part of the first key or value, and cannot read UTF-16 files.
+// Zwirn reads the encoding that the mark names.
+pub fn decode_text(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.into_owned()
+}
+
+/// Like [`decode_text`], but a file without a mark is Latin-1, as for `java.util.Properties`.
+pub fn decode_properties(bytes: &[u8]) -> String {
+    if Encoding::for_bom(bytes).is_some() { decode_text(bytes) } else { mem::decode_latin1(bytes).into_owned() }
 }
 
 /// Like [`decode_properties`], for a node's own file. `is_there` returns whether a directory exists.
@@ -130,9 +142,13 @@ mod tests {
         assert_eq!(read(b"# Gr\xf6\xdfe\r\nbroker.rack=K\xf6ln\r\n"), one("broker.rack", "Köln"));
         assert_eq!(read("\u{feff}broker.rack=Köln".as_bytes()), one("broker.rack", "Köln"));
         assert_eq!(read("broker.rack=Köln".as_bytes()), one("broker.rack", "K\u{c3}\u{b6}ln"));
+        // Windows-1252 would make a euro sign of this byte.
+        assert_eq!(read(b"a=\x80"), one("a", "\u{80}"));
         assert_eq!(read(b"# old Macs\ra=\\\r  1\r"), one("a", "1"));
-        let utf16: Vec<u8> = "\u{feff}a=ö\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert_eq!(read(&utf16), one("a", "ö"));
+        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+            let utf16: Vec<u8> = "\u{feff}a=ö😀\r\n".encode_utf16().flat_map(unit).collect();
+            assert_eq!(read(&utf16), one("a", "ö😀"));
+        }
     }
 
     #[test]

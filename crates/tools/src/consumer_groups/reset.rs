@@ -426,7 +426,7 @@ fn from_file(path: &str, parsed: &Parsed) -> Result<BTreeMap<String, Plan>, Fail
         let exception = format!("java.lang.RuntimeException: {text}");
         Failure::Failed(text, Some(exception))
     };
-    let text = crate::files::read_spreadsheet(path).map_err(|error| match error.kind() {
+    let text = crate::files::read_text(path).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
         _ => failed(format!("java.io.IOException: {path}: {error}")),
     })?;

@@ -238,7 +238,7 @@ fn read_bytes(path: &str) -> io::Result<Vec<u8>> {
 }
 
 fn read_file(path: &str) -> io::Result<String> {
-    read_bytes(path).map(|bytes| text::decode_text(&bytes))
+    read_bytes(path).map(|bytes| metadata::config::decode_text(&bytes))
 }
 
 impl NodePlan {

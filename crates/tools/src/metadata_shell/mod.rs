@@ -64,7 +64,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     let mut lines = crate::files::lines(std::io::stdin().lock());
     loop {
         let _ = write!(terminal.out, ">> ").and_then(|()| terminal.out.flush());
-        let Some(line) = lines.next().map(|line| text::decode_text(&line)) else { return 0 };
+        let Some(line) = lines.next().map(|line| metadata::config::decode_text(&line)) else { return 0 };
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         if !words.is_empty() {
             shell.history.push(line);
