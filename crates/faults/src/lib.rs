@@ -1,27 +1,18 @@
 //! The switch for a bug that a test plants on purpose, to prove that a checker notices it.
 
-/// Without the feature `planted` the switch has no state, so the compiler removes the code of the bug.
+/// All debug builds have the switch, so that the binary, the tests and the simulator share their crates.
+const STATES: usize = cfg!(any(debug_assertions, feature = "planted")) as usize;
+
+/// A switch without a state is always off, so the compiler removes the code of the bug.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Fault {
-    #[cfg(feature = "planted")]
-    is_on: bool,
-}
+pub struct Fault([bool; STATES]);
 
-#[cfg(feature = "planted")]
 impl Fault {
-    pub const ON: Fault = Fault { is_on: true };
-    pub const OFF: Fault = Fault { is_on: false };
+    pub const ON: Fault = Fault([true; STATES]);
+    pub const OFF: Fault = Fault([false; STATES]);
 
     #[inline]
     pub fn is_on(self) -> bool {
-        self.is_on
-    }
-}
-
-#[cfg(not(feature = "planted"))]
-impl Fault {
-    #[inline]
-    pub fn is_on(self) -> bool {
-        false
+        matches!(self.0[..], [true])
     }
 }

@@ -40,8 +40,8 @@ impl Hash {
     }
 }
 
-fn keyed<M: Mac + KeyInit>(key: &[u8]) -> M {
-    <M as Mac>::new_from_slice(key).expect("HMAC takes keys of any length")
+fn keyed<M: KeyInit>(key: &[u8]) -> M {
+    M::new_from_slice(key).expect("HMAC takes keys of any length")
 }
 
 fn mac<M: Mac + KeyInit>(key: &[u8], text: &[&[u8]]) -> Vec<u8> {

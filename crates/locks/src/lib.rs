@@ -1,8 +1,8 @@
 //! The locks of the state that network threads share. The owner of a `&mut` to a lock reaches its value without locking.
 //!
-//! With the feature `interleaving`, every acquisition is a point at which the simulator may switch to another thread.
+//! In a debug build or with the feature `interleaving`, the simulator may switch to another thread at every acquisition.
 
-#[cfg(feature = "interleaving")]
+#[cfg(any(debug_assertions, feature = "interleaving"))]
 mod interleaving;
 
 use std::hash::{BuildHasher, Hash};
@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 use rustc_hash::FxBuildHasher;
 
-#[cfg(feature = "interleaving")]
+#[cfg(any(debug_assertions, feature = "interleaving"))]
 use interleaving::acquire;
-#[cfg(feature = "interleaving")]
+#[cfg(any(debug_assertions, feature = "interleaving"))]
 pub use interleaving::{Step, interleave};
 pub use parking_lot::{MappedRwLockReadGuard as ReadGuard, MappedRwLockWriteGuard as WriteGuard, MutexGuard as Guard};
 
-#[cfg(not(feature = "interleaving"))]
+#[cfg(not(any(debug_assertions, feature = "interleaving")))]
 #[inline(always)]
 fn acquire<G>(_attempt: impl Fn() -> Option<G>, wait: impl FnOnce() -> G) -> G {
     wait()

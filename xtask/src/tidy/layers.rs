@@ -134,13 +134,10 @@ pub fn check(root: &Path, faults: &mut Vec<String>) -> Result<(), String> {
             faults.push(format!("crates/{dir}: a new crate has to be given its layer in xtask/src/tidy/layers.rs"));
             continue;
         };
-        let of_product = text.split("[dev-dependencies]").next().unwrap_or_default();
-        if dir != "simulator" && (of_product.contains("\"planted\"") || of_product.contains("faults/planted")) {
-            faults.push(format!("crates/{dir}/Cargo.toml: only tests and the simulator may enable planted faults"));
-        }
-        if dir != "simulator" && (of_product.contains("\"interleaving\"") || of_product.contains("locks/interleaving"))
-        {
-            faults.push(format!("crates/{dir}/Cargo.toml: only the simulator may enable the interleaving of threads"));
+        for feature in ["planted", "interleaving"] {
+            if dir != "simulator" && text.contains(&format!("{feature}\"")) {
+                faults.push(format!("crates/{dir}/Cargo.toml: only the simulator may enable the feature {feature}"));
+            }
         }
         for dependency in dependencies(&text) {
             let is_member = EDGES.iter().any(|(name, _)| *name == dependency);
