@@ -1,4 +1,4 @@
-//! The programs that the suite runs: the release binary under test, and Apache Kafka if the machine has a JDK.
+//! The programs that the suite runs: the binary under test, and Apache Kafka if the machine has a JDK.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::jars::Kafka;
 use crate::jvm::Jvm;
 use crate::missing::Missing;
-use crate::process::{Output, cargo, finish, target_dir};
+use crate::process::{Output, cargo, dev_program, finish, target_dir};
 use crate::stages::Skip;
 
 /// The implementation that a process belongs to.
@@ -41,7 +41,7 @@ pub type Variables = &'static [(&'static str, &'static str)];
 pub const FORCED_THREADS: Variables = &[("ZWIRN_FORCE_THREADS", "3")];
 
 pub struct Env {
-    /// The release binary under test.
+    /// The binary under test.
     pub binary: PathBuf,
     pub kafka: Result<Kafka, Missing>,
     /// Clusters have their directories here.
@@ -164,6 +164,7 @@ pub fn release_binary(root: &Path) -> Result<PathBuf, String> {
 fn binary_of(root: &Path, profile: &str) -> Result<PathBuf, String> {
     let binary = match std::env::var_os("ZWIRN_BINARY") {
         Some(binary) => PathBuf::from(binary),
+        None if profile == "dev" => dev_program(root, "zwirn")?,
         None => {
             match profile {
                 "release" => build_release(root)?,

@@ -26,10 +26,12 @@ pub fn cargo_command(root: &Path, args: &[&str]) -> Command {
     command
 }
 
-/// Builds a program of this workspace in the dev profile. `--workspace` selects the same features as the tests, so no
-/// library is built twice.
+/// These options select every crate, with the features that `cargo run` and `cargo test` select, so no library is built twice.
+pub const WORKSPACE: [&str; 2] = ["--workspace", "--no-default-features"];
+
+/// Builds a program of this workspace in the dev profile.
 pub fn dev_program(root: &Path, name: &str) -> Result<PathBuf, String> {
-    cargo(root, &["build", "--quiet", "--workspace", "--bin", name])?;
+    cargo(root, &[&["build", "--quiet", "--bin", name], &WORKSPACE[..]].concat())?;
     Ok(target_dir(root).join("debug").join(name))
 }
 

@@ -179,22 +179,23 @@ const THREADED: &[&str] = &[
     "threaded story why",
 ];
 
-/// Each story is a stage.
-pub fn stages() -> impl Iterator<Item = Stage> {
-    let plain = STORIES.iter().map(|(name, needs_kafka, story)| {
-        let mut stage = Stage::new(name, |root| tell(root, *needs_kafka, *story, &[]));
-        stage.is_long = LONG.contains(name);
-        stage
+/// Each story is a stage. Those in `debug_stories` use the debug build.
+pub fn stages(debug_stories: &[&str]) -> impl Iterator<Item = Stage> {
+    let stage = |name: &'static str, (_, needs_kafka, story): (&str, bool, Story), variables: Variables| {
+        let profile = if debug_stories.contains(&name) { "dev" } else { "release" };
+        Stage::new(name, move |root| tell(Env::of_profile(root, profile)?, needs_kafka, story, variables))
+    };
+    let plain = STORIES.iter().map(move |row| {
+        let stage = stage(row.0, *row, &[]);
+        if LONG.contains(&row.0) { stage.long() } else { stage }
     });
-    plain.chain(THREADED.iter().map(|stage| {
-        let found = STORIES.iter().find(|(name, ..)| stage.strip_prefix("threaded ") == Some(name));
-        let (_, needs_kafka, story) = found.expect("the stage names a story");
-        Stage::new(stage, |root| tell(root, *needs_kafka, *story, FORCED_THREADS)).long()
+    plain.chain(THREADED.iter().map(move |name| {
+        let row = STORIES.iter().find(|row| name.strip_prefix("threaded ") == Some(row.0));
+        stage(name, *row.expect("the stage names a story"), FORCED_THREADS).long()
     }))
 }
 
-fn tell(root: &Path, needs_kafka: bool, story: Story, variables: Variables) -> Result<Outcome, String> {
-    let mut env = Env::new(root)?;
+fn tell(mut env: Env, needs_kafka: bool, story: Story, variables: Variables) -> Result<Outcome, String> {
     env.node_variables = variables;
     if let (true, Err(why)) = (needs_kafka, &env.kafka) {
         return Ok(Outcome::Skipped(why.clone()));

@@ -4,18 +4,17 @@ use std::path::Path;
 use std::process::Command;
 
 use acceptance::env::build_release;
-use acceptance::process::{self, cargo, target_dir};
+use acceptance::process::{self, cargo, dev_program, target_dir};
 use acceptance::stages::{Outcome, Stage};
 use acceptance::{
     certificates, chaos, clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page,
     random_conversations, stories, takeover, testkit, tools,
 };
 
+use crate::lanes::Queues;
 use crate::report::{self, SkipPolicy};
-use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, request_work, stores, tidy};
-
-const USAGE: &str =
-    "usage: cargo xtask test [--quick|--rest] [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
+use crate::turns::{self, Turns};
+use crate::{codegen, deny, hot_paths, lanes, lint, package, platforms, request_work, stores, tidy, unit_tests};
 
 /// Each seed takes about a second.
 const SIMULATOR_SEEDS: &str = "100";
@@ -30,10 +29,10 @@ const FIXED_SEEDS: &[&str] = &[
     "997711",   // A group is downgraded and upgraded again before a cooperative member has revoked its partition.
 ];
 
-/// The stages that need only Rust and a C compiler, and take a few minutes together once everything is built.
+/// The stages that need only Rust and a C compiler. They share the debug build of `cargo run`.
 #[rustfmt::skip]
 const QUICK: &[&str] = &[
-    "fmt", "codegen", "tidy", "clippy", "unit tests", "simulator", "release build", "story by-hand", "story drain", "story roles-apart",
+    "fmt", "codegen", "tidy", "unit tests", "simulator sample", "story by-hand", "story drain", "story roles-apart",
     "story dynamic-quorum", "story disk-replaced", "story refused-at-start", "story listeners", "story partial-listener", "story bad-input",
     "story bad-batches", "story busy-node", "story demo", "story dev", "story dev-secure", "story cut-off",
     "story scrub", "story lost-metadata", "story verify", "story why",
@@ -41,7 +40,7 @@ const QUICK: &[&str] = &[
 
 /// The CPU-bound stages. Those that find a mistake soonest come first.
 fn computing() -> Vec<Stage> {
-    vec![
+    let mut stages = vec![
         Stage::new("fmt", |root| cargo(root, &["fmt", "--all", "--check"])),
         Stage::new("codegen", |root| codegen::run(root, true)),
         Stage::new("tidy", |root| tidy::run(root, false)),
@@ -53,7 +52,8 @@ fn computing() -> Vec<Stage> {
         Stage::new("deny", deny::stage),
         // Its result changes without a commit, and it needs the advisory database from the internet.
         Stage::new("advisories", deny::advisories).long(),
-        Stage::new("unit tests", fuzz::stage),
+        Stage::new("unit tests", unit_tests::stage),
+        Stage::new("simulator sample", simulator_sample),
         Stage::new("stores", stores::stage),
         Stage::new("oracle", oracle::stage),
         Stage::new("certificates", certificates::stage),
@@ -71,30 +71,18 @@ fn computing() -> Vec<Stage> {
         }),
         // It uses one core for minutes, so the other core would idle if it came last.
         Stage::new("request work", request_work::stage),
-        Stage::new("durability", durability),
-        Stage::new("simulated mirrors", |root| simulate(root, &["--mirrors", "50"])),
-        Stage::new("quorum faults", |root| {
-            // The sample below can miss the examples of the limits, and the cases that once failed.
-            for case in [
-                "limit",
-                "Static3 Whole Leader:NoQuorumState Lagging",
-                "Static3 Whole Leader:NoDirectory+Follower:NewDisk Lagging Kill:",
-                "Dynamic1 Trimmed Broker:CutSnapshot Running Kill:",
-                "Static3 Trimmed Follower:OlderCopy+OtherFollower:OlderCopy Lagging Clean:",
-                "Static3 Trimmed Leader:OlderCopy+Broker:NewDisk Lagging PowerLoss:",
-                "Static3 Whole Follower:OlderCopy Lagging PowerLoss:",
-                "Static1 Whole Leader:CutAtBatch Restart PowerLoss:",
-                "Static1 Whole Leader:OlderCopy+Broker:OlderCopy Running Clean:",
-                "Static3 Trimmed Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
-                "Dynamic3 Whole Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
-                "Static3 Whole Follower:NoQuorumState+OtherFollower:CutAtBatch Lagging Kill:",
-                // Only the comparison of the last committed batch protects the brokers in these cases.
-                "Overtaking",
-            ] {
-                simulate(root, &["--quorum-faults", "--case", case])?;
-            }
-            simulate(root, &["--quorum-faults", "--one-in", "40"])
+        Stage::new("crash points", |root| simulate(root, &["--crash-points"])),
+        Stage::new("damaged files", |root| {
+            simulate(root, &["--damage-matrix", "--one-in", "6"])?;
+            simulate(root, &["--damage-pairs", "--one-in", "20"])
         }),
+        Stage::new("histories", |root| {
+            simulate(root, &["--unclean", "300"])?;
+            simulate(root, &["--histories", "500"])
+        }),
+        Stage::new("tiered damage", tiered_damage),
+        Stage::new("simulated mirrors", |root| simulate(root, &["--mirrors", "50"])),
+        Stage::new("quorum faults", quorum_faults),
         Stage::new("all quorum faults", |root| simulate(root, &["--quorum-faults"])).long(),
         Stage::new("whole damage matrix", |root| simulate(root, &["--damage-matrix"])).long(),
         Stage::new("all damage pairs", |root| simulate(root, &["--damage-pairs"])).long(),
@@ -103,14 +91,42 @@ fn computing() -> Vec<Stage> {
         Stage::new("hot paths", hot_paths::stage),
         // Checkers that notice nothing would pass every seed.
         Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
-    ]
+    ];
+    stages.extend(unit_tests::group_stages());
+    stages
 }
 
-fn durability(root: &Path) -> Result<(), String> {
-    simulate(root, &["--damage-matrix", "--one-in", "6"])?;
-    simulate(root, &["--damage-pairs", "--one-in", "20"])?;
-    simulate(root, &["--crash-points"])?;
-    simulate(root, &["--unclean", "300"])?;
+/// A seed takes 15 times as long in the debug build, which also checks for overflows.
+fn simulator_sample(root: &Path) -> Result<(), String> {
+    let mut simulator = Command::new(dev_program(root, "simulator")?);
+    simulator.args(["--seeds", "3"]);
+    process::run(simulator)
+}
+
+fn quorum_faults(root: &Path) -> Result<(), String> {
+    // The sample below can miss the examples of the limits, and the cases that once failed.
+    for case in [
+        "limit",
+        "Static3 Whole Leader:NoQuorumState Lagging",
+        "Static3 Whole Leader:NoDirectory+Follower:NewDisk Lagging Kill:",
+        "Dynamic1 Trimmed Broker:CutSnapshot Running Kill:",
+        "Static3 Trimmed Follower:OlderCopy+OtherFollower:OlderCopy Lagging Clean:",
+        "Static3 Trimmed Leader:OlderCopy+Broker:NewDisk Lagging PowerLoss:",
+        "Static3 Whole Follower:OlderCopy Lagging PowerLoss:",
+        "Static1 Whole Leader:CutAtBatch Restart PowerLoss:",
+        "Static1 Whole Leader:OlderCopy+Broker:OlderCopy Running Clean:",
+        "Static3 Trimmed Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
+        "Dynamic3 Whole Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
+        "Static3 Whole Follower:NoQuorumState+OtherFollower:CutAtBatch Lagging Kill:",
+        // Only the comparison of the last committed batch protects the brokers in these cases.
+        "Overtaking",
+    ] {
+        simulate(root, &["--quorum-faults", "--case", case])?;
+    }
+    simulate(root, &["--quorum-faults", "--one-in", "40"])
+}
+
+fn tiered_damage(root: &Path) -> Result<(), String> {
     simulate(root, &["--tiered-damage", "150"])?;
     // A replica without its snapshots copies the marker of an aborted transaction.
     simulate(root, &["--tiered-damage", "638", "--case", "tiered 638:"])?;
@@ -118,7 +134,7 @@ fn durability(root: &Path) -> Result<(), String> {
     for seed in ["211", "287", "250"] {
         simulate(root, &["--tiered-damage", seed, "--case", &format!("tiered {seed}:")])?;
     }
-    simulate(root, &["--histories", "500"])
+    Ok(())
 }
 
 fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {
@@ -128,8 +144,8 @@ fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {
     process::run(simulator)
 }
 
-/// The stages that mostly wait for processes, the longest first. All of them need the release binary.
-fn waiting() -> Vec<Stage> {
+/// The stages that mostly wait for processes, the longest first.
+fn waiting(debug_stories: &[&str]) -> Vec<Stage> {
     let mut stages = vec![
         Stage::new("release build", build_release),
         Stage::new("chaos", chaos::stage).long(),
@@ -153,48 +169,94 @@ fn waiting() -> Vec<Stage> {
         Stage::new("page", page::stage),
         Stage::new("portable demo", platforms::portable_demo),
     ];
-    stages.extend(stories::stages());
+    stages.extend(stories::stages(debug_stories));
     stages
 }
 
-pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let (mut only, mut has_long, mut is_quick) = (Vec::new(), false, None);
-    let mut policy = SkipPolicy::default();
-    let mut rest = args.iter();
-    while let Some(arg) = rest.next() {
-        match *arg {
-            "--quick" | "--rest" => is_quick = Some(*arg == "--quick"),
-            "--long" => has_long = true,
-            "--only" if rest.len() > 0 => only.extend(rest.next()),
-            "--fail-on-skip" => policy.fails = true,
-            "--allow-skip" if rest.len() > 0 => policy.allowed.extend(rest.next()),
-            _ => return Err(USAGE.to_owned()),
+#[derive(Default)]
+struct Options<'a> {
+    is_quick: bool,
+    has_due: bool,
+    has_long: bool,
+    is_release: bool,
+    only: Vec<&'a str>,
+    policy: SkipPolicy<'a>,
+}
+
+impl<'a> Options<'a> {
+    fn parse(args: &[&'a str]) -> Result<Options<'a>, String> {
+        let mut options = Options::default();
+        let mut rest = args.iter();
+        while let Some(arg) = rest.next() {
+            match *arg {
+                "--quick" => options.is_quick = true,
+                "--due" => options.has_due = true,
+                "--long" => options.has_long = true,
+                "--release" => options.is_release = true,
+                "--only" if rest.len() > 0 => options.only.extend(rest.next()),
+                "--fail-on-skip" => options.policy.fails = true,
+                "--allow-skip" if rest.len() > 0 => options.policy.allowed.extend(rest.next()),
+                _ => return Err(format!("test does not take {arg} there; `cargo xtask help` lists its options")),
+            }
+        }
+        Ok(options)
+    }
+
+    /// Returns all stages. The quick ones come first, because they do not wait for the release build.
+    fn stages(&self) -> Queues {
+        let debug_stories = if self.is_release { Vec::new() } else { [QUICK, &self.only].concat() };
+        let mut stages = [computing(), waiting(&debug_stories)];
+        stages.iter_mut().for_each(|stages| stages.sort_by_key(|stage| !QUICK.contains(&stage.name)));
+        stages
+    }
+
+    fn selects(&self, stage: &Stage) -> bool {
+        match self.only[..] {
+            [] if self.is_quick && !self.has_due => QUICK.contains(&stage.name),
+            [] => self.has_long || !stage.is_long,
+            _ => self.only.contains(&stage.name),
         }
     }
-    let (mut computing, mut waiting) = (computing(), waiting());
-    let mut named = only.iter().chain(&policy.allowed).chain(QUICK);
-    if let Some(unknown) = named.find(|name| computing.iter().chain(&waiting).all(|stage| stage.name != **name)) {
-        return Err(format!("no stage is called {unknown}"));
+}
+
+pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+    let options = Options::parse(args)?;
+    let mut stages = options.stages();
+    let slow = Vec::from_iter(turns::slow_stages().flat_map(|(names, _)| names));
+    let mut named = options.only.iter().chain(&options.policy.allowed).chain(QUICK).chain(&slow);
+    if let Some(unknown) = named.find(|name| stages.iter().flatten().all(|stage| stage.name != **name)) {
+        return Err(format!("no stage is called {unknown}; `cargo xtask help` lists the stages"));
     }
-    for stages in [&mut computing, &mut waiting] {
-        stages.retain(|stage| match only[..] {
-            [] => {
-                (has_long || !stage.is_long) && is_quick.is_none_or(|is_quick| is_quick == QUICK.contains(&stage.name))
-            }
-            _ => only.contains(&stage.name),
-        });
-    }
-    let reports = match (&computing[..], &waiting[..]) {
-        ([stage], []) | ([], [stage]) => vec![lanes::run_here(root, stage)],
-        _ => lanes::run(computing, waiting),
+    stages.iter_mut().for_each(|stages| stages.retain(|stage| options.selects(stage)));
+    // A story that `--only` names may use another build than in CI, so its result is not stored.
+    let stored = stages.iter().flatten().map(|stage| stage.name).filter(|_| options.only.is_empty());
+    let mut turns = Turns::load(root, &Vec::from_iter(stored))?;
+    let deferred = if options.has_due { turns.defer(&mut stages) } else { Queues::default() };
+    let reports = match Vec::from_iter(stages.iter().chain(&deferred).flatten())[..] {
+        [stage] => vec![lanes::run_here(root, stage)],
+        _ => lanes::run(vec![stages, deferred], args, &turns),
     };
     println!("{}", report::summary(&reports));
-    report::verdict(&reports, &policy)
+    report::verdict(&reports, &options.policy)
 }
 
 /// Runs one stage for the parent process in [`lanes::run`].
-pub fn run_as_child(root: &Path, name: &str) -> Result<(), String> {
-    let stage = computing().into_iter().chain(waiting()).find(|stage| stage.name == name);
+pub fn run_as_child(root: &Path, name: &str, args: &[&str]) -> Result<(), String> {
+    let stage = Options::parse(args)?.stages().into_iter().flatten().find(|stage| stage.name == name);
     lanes::run_as_child(root, &stage.ok_or_else(|| format!("no stage is called {name}"))?);
     Ok(())
+}
+
+/// Lists the stages for `cargo xtask help`.
+pub fn help() -> String {
+    let stages = Vec::from_iter(Options::default().stages().into_iter().flatten());
+    let list = |title: &str, is_listed: fn(&Stage) -> bool| {
+        let names =
+            Vec::from_iter(stages.iter().filter(|stage| is_listed(stage)).map(|stage| format!("{:30}", stage.name)));
+        let rows = names.chunks(4).map(|row| format!("\n  {}", row.join(" ").trim_end()));
+        format!("{title} stages:{}", String::from_iter(rows))
+    };
+    let quick = list("quick", |stage| QUICK.contains(&stage.name));
+    let other = list("other", |stage| !QUICK.contains(&stage.name) && !stage.is_long);
+    [quick, other, list("long", |stage| stage.is_long)].join("\n")
 }

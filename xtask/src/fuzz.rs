@@ -5,25 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use acceptance::process::{cargo_command, has_program, output, run as run_command};
-use acceptance::stages::Outcome;
+use acceptance::process::{has_program, output, run as run_command};
 
-/// The number of mutated inputs per target in CI, which takes half a minute. libFuzzer finds more, but cargo-fuzz and a
-/// nightly build would take too long.
-const CI_INPUTS: &str = "250";
 /// An input of a few kilobytes takes less than a second, even with debug assertions.
 const TIMEOUT_SECONDS: u32 = 20;
 const MEMORY_MB: u32 = 4096;
 const SMALLER_RUNS: u32 = 20_000;
-
-/// Runs all unit tests, one of which runs the fuzz targets.
-pub fn stage(root: &Path) -> Result<Outcome, String> {
-    // The test reads the number of inputs from the environment.
-    let mut command = cargo_command(root, &["test", "--quiet", "--workspace", "--no-fail-fast"]);
-    command.env("FUZZ_INPUTS", CI_INPUTS);
-    run_command(command)?;
-    Ok(Outcome::Note(format!("with {CI_INPUTS} mutated inputs for each fuzz target")))
-}
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let usage = || "usage: cargo xtask fuzz [TARGET]... [--seconds N]".to_owned();

@@ -10,6 +10,7 @@ use std::time::Instant;
 use acceptance::stages::Stage;
 
 use crate::report::Report;
+use crate::turns::Turns;
 
 /// The subcommand that runs one stage in a child process.
 pub const CHILD_COMMAND: &str = "run-stage";
@@ -17,6 +18,9 @@ pub const CHILD_COMMAND: &str = "run-stage";
 const REPORT_PREFIX: &str = "stage-report: ";
 /// With more waiting stages at a time, they miss their own timeouts on two CPUs.
 const WAITING_LANES: usize = 2;
+
+/// The CPU-bound stages, and those that mostly wait for processes.
+pub type Queues = [Vec<Stage>; 2];
 
 /// Runs a stage in this process and prints its line of the table.
 pub fn run_here(root: &Path, stage: &Stage) -> Report {
@@ -39,23 +43,26 @@ fn measure(root: &Path, stage: &Stage) -> Report {
     Report::new(stage.name, timing(start, &cpu_seconds()), result)
 }
 
-/// Runs all stages and prints the table. A failure does not stop the other stages, so that one run shows every failure.
-pub fn run(computing: Vec<Stage>, waiting: Vec<Stage>) -> Vec<Report> {
+/// Runs one round of stages after the other, and prints the table. A failure does not stop the other stages, so that one run shows
+/// every failure. The children get `args`, the options of `cargo xtask test`.
+pub fn run(rounds: Vec<Queues>, args: &[&str], turns: &Turns) -> Vec<Report> {
     let start = Instant::now();
-    let names: Vec<&str> = computing.iter().chain(&waiting).map(|stage| stage.name).collect();
-    let queues = Mutex::new([VecDeque::from(computing), VecDeque::from(waiting)]);
+    let names: Vec<&str> = rounds.iter().flatten().flatten().map(|stage| stage.name).collect();
     let reports = Mutex::new(BTreeMap::new());
-    std::thread::scope(|scope| {
-        for lane in 0..=WAITING_LANES {
-            let (queues, reports) = (&queues, &reports);
-            scope.spawn(move || {
-                while let Some((stage, is_low_priority)) = next(queues, lane == 0) {
-                    let report = run_in_child(stage.name, is_low_priority);
-                    reports.lock().unwrap_or_else(PoisonError::into_inner).insert(stage.name, report);
-                }
-            });
-        }
-    });
+    for round in rounds {
+        let queues = Mutex::new(round.map(VecDeque::from));
+        std::thread::scope(|scope| {
+            for lane in 0..=WAITING_LANES {
+                let (queues, reports) = (&queues, &reports);
+                scope.spawn(move || {
+                    while let Some((stage, is_low_priority)) = next(queues, lane == 0) {
+                        let report = turns.take(stage.name, || run_in_child(stage.name, args, is_low_priority));
+                        reports.lock().unwrap_or_else(PoisonError::into_inner).insert(stage.name, report);
+                    }
+                });
+            }
+        });
+    }
     let mut reports = reports.into_inner().unwrap_or_else(PoisonError::into_inner);
     let reports: Vec<Report> = names.iter().map(|name| reports.remove(name).expect("every stage has run")).collect();
     println!("\n{:<28} {:>8} {:>8}", "stage", "seconds", "of cpu");
@@ -73,9 +80,9 @@ fn next(queues: &Mutex<[VecDeque<Stage>; 2]>, prefers_computing: bool) -> Option
     if prefers_computing { low().or_else(normal) } else { normal().or_else(low) }
 }
 
-fn run_in_child(name: &str, is_low_priority: bool) -> Report {
+fn run_in_child(name: &str, args: &[&str], is_low_priority: bool) -> Report {
     let start = Instant::now();
-    let (has_exited_cleanly, text) = output_of(name, is_low_priority).unwrap_or_else(|error| (false, error));
+    let (has_exited_cleanly, text) = output_of(name, args, is_low_priority).unwrap_or_else(|error| (false, error));
     let (output, rest) = text.rsplit_once(REPORT_PREFIX).unwrap_or((&text, ""));
     let report = rest.lines().next().filter(|_| has_exited_cleanly).and_then(Report::from_json);
     // A stage that panics prints no report.
@@ -88,7 +95,7 @@ fn run_in_child(name: &str, is_low_priority: bool) -> Report {
 }
 
 /// Returns whether the child exited with 0, and everything it printed.
-fn output_of(name: &str, is_low_priority: bool) -> Result<(bool, String), String> {
+fn output_of(name: &str, args: &[&str], is_low_priority: bool) -> Result<(bool, String), String> {
     let failed = |e: std::io::Error| format!("{name}: {e}");
     let program = std::env::current_exe().map_err(failed)?;
     let mut command = if is_low_priority { Command::new("nice") } else { Command::new(&program) };
@@ -96,7 +103,7 @@ fn output_of(name: &str, is_low_priority: bool) -> Result<(bool, String), String
         command.arg(&program);
     }
     let (mut reader, writer) = pipe().map_err(failed)?;
-    command.args([CHILD_COMMAND, name]).stdin(Stdio::null());
+    command.args([CHILD_COMMAND, name]).args(args).stdin(Stdio::null());
     command.stdout(writer.try_clone().map_err(failed)?).stderr(writer);
     let mut child = command.spawn().map_err(failed)?;
     // The command holds the write ends of the pipe, so the read below would never end.

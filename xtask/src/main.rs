@@ -15,6 +15,8 @@ mod report;
 mod request_work;
 mod stores;
 mod tidy;
+mod turns;
+mod unit_tests;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -26,10 +28,15 @@ use acceptance::{
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
-  test [--quick|--rest] [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]
-                          everything CI runs; --quick is the part that needs only Rust and a C compiler, --rest the other,
-                          --long adds the long stages, --only runs just these stages,
-                          --fail-on-skip fails if a stage lacks a prerequisite
+  help                    prints this list, and the stages of `test`
+  test [--quick [--due]] [--long] [--only STAGE]... [--release] [--fail-on-skip [--allow-skip STAGE]...]
+                          runs all stages but the long ones, in parallel
+      --quick             only those that need just Rust and a C compiler, on the debug build
+      --due               also the others; a slow one runs if its inputs have changed, and otherwise in turn
+      --long              also the long ones
+      --only STAGE        only these; a story uses the debug build
+      --release           all stories use the release build
+      --fail-on-skip      a stage that lacks a program fails
   lint                    linters and type checkers on new Python, TypeScript and JavaScript files
   tidy [--write]          checks layers, forbidden calls, lengths and differences; --write updates generated pages
   codegen [--check]       generates the messages of crates/protocol from their schema
@@ -111,7 +118,15 @@ usage: cargo xtask <command>
   bench tiered [--megabytes N] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]
                           measures copying to a file store, reading from it, and a producer's latency meanwhile
   bench sustained [--minutes N] [--flush] [--only kafka|zwirn]
-                          runs a constant load for 15 minutes, with retention, compaction and a reader of old records";
+                          runs a constant load for 15 minutes, with retention, compaction and a reader of old records
+
+other commands:
+  cargo test              all tests of the product's crates, with the slow groups that `test --quick` leaves out
+  cargo run --release -p simulator
+                          lists the simulator's suites: seeds, damaged files, crash points, quorum faults and mirrors
+  .ci/run [--all]         installs what the stages need, and runs `test --quick --due`, or `test`
+  .ci/nightly long|seeds|kafka-tests
+                          runs the long stages, a thousand fresh seeds, or all classes of Apache Kafka's tests";
 
 fn main() -> ExitCode {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace").to_owned();
@@ -119,7 +134,11 @@ fn main() -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let result = match args[..] {
         ["test", ref rest @ ..] => ci::run(&root, rest),
-        [lanes::CHILD_COMMAND, name] => ci::run_as_child(&root, name),
+        [lanes::CHILD_COMMAND, name, ref rest @ ..] => ci::run_as_child(&root, name, rest),
+        ["help" | "--help" | "-h"] => {
+            println!("{USAGE}\n\n{}", ci::help());
+            Ok(())
+        }
         ["lint"] => ci::run(&root, &["--only", "lint", "--fail-on-skip"]),
         ["tidy"] => tidy::run(&root, false),
         ["tidy", "--write"] => tidy::run(&root, true),

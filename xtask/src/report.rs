@@ -12,17 +12,20 @@ enum Status {
     Passed,
     PartlySkipped,
     Skipped,
+    /// The stage is slow, and the run had no time left for it.
+    LeftOut,
     Failed,
 }
 
 impl Status {
-    const ALL: [Status; 4] = [Status::Passed, Status::PartlySkipped, Status::Skipped, Status::Failed];
+    const ALL: [Status; 5] = [Status::Passed, Status::PartlySkipped, Status::Skipped, Status::LeftOut, Status::Failed];
 
     fn label(self) -> &'static str {
         match self {
             Status::Passed => "passed",
             Status::PartlySkipped => "partly skipped",
             Status::Skipped => "skipped",
+            Status::LeftOut => "left out",
             Status::Failed => "FAILED",
         }
     }
@@ -81,6 +84,15 @@ impl Report {
         Report { name: name.to_owned(), timing, status, detail, install }
     }
 
+    pub fn left_out(name: &str) -> Report {
+        let detail = "it takes its turn in a later run".to_owned();
+        Report { name: name.to_owned(), timing: " ".repeat(17), status: Status::LeftOut, detail, install: Vec::new() }
+    }
+
+    pub fn has_passed(&self) -> bool {
+        self.status == Status::Passed
+    }
+
     pub fn line(&self) -> String {
         let colon = if self.detail.is_empty() { "" } else { ": " };
         format!("{:<28} {}  {}{colon}{}", self.name, self.timing, self.status.label(), first_line(&self.detail))
@@ -121,7 +133,7 @@ pub fn summary(reports: &[Report]) -> String {
         lines.extend(message.iter().map(|line| format!("{}: {line}", report.name)));
     }
     lines.push(Status::ALL.map(count).join(", "));
-    for status in [Status::PartlySkipped, Status::Skipped] {
+    for status in [Status::PartlySkipped, Status::Skipped, Status::LeftOut] {
         let names = names(reports, |report| report.status == status);
         if !names.is_empty() {
             lines.push(format!("{}: {names}", status.label()));
@@ -179,7 +191,7 @@ mod tests {
 
     #[test]
     fn the_summary_counts_skips_and_merges_the_install_commands() {
-        let expected = "1 passed, 1 partly skipped, 3 skipped, 0 failed\npartly skipped: tls\n\
+        let expected = "1 passed, 1 partly skipped, 3 skipped, 0 left out, 0 failed\npartly skipped: tls\n\
                         skipped: clients, kerberos, deny\nTo install what is missing:\n    \
                         sudo apt-get install kcat krb5-kdc krb5-user\n    cargo install cargo-deny";
         assert_eq!(summary(&reports()), expected);
@@ -191,7 +203,7 @@ mod tests {
         assert!(failed[0].line().ends_with("FAILED: exit status: 1"));
         assert_eq!(
             summary(&failed),
-            "page: exit status: 1\npage: no rows\n0 passed, 0 partly skipped, 0 skipped, 1 failed"
+            "page: exit status: 1\npage: no rows\n0 passed, 0 partly skipped, 0 skipped, 0 left out, 1 failed"
         );
     }
 

@@ -12,7 +12,7 @@ use acceptance::clients::install::{fetch, node_packages, once};
 use acceptance::env::{expect, wait_until};
 use acceptance::missing::Missing;
 use acceptance::ports::free_ports;
-use acceptance::process::{Running, cargo_command, has_program, output, target_dir};
+use acceptance::process::{Running, WORKSPACE, cargo_command, has_program, output, target_dir};
 use acceptance::stages::{Outcome, Skip};
 
 const SEAWEEDFS: &str = "seaweedfs=4.18";
@@ -37,8 +37,8 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
         ("SeaweedFS", "ZWIRN_TEST_S3", &["peers::s3", "peers::gcs"][..], seaweedfs(&place, &scratch)),
         ("Azurite", "ZWIRN_TEST_AZURE", &["peers::azure"], azurite(root, &place, &scratch)),
     ];
-    // `--workspace` selects the features of the unit tests, so nothing is built twice.
-    let mut test = cargo_command(root, &["test", "--quiet", "--workspace", "--test", "stores", "--", "--ignored"]);
+    let mut test = cargo_command(root, &["test", "--quiet", "--test", "stores"]);
+    test.args(WORKSPACE).args(["--", "--ignored"]);
     let (mut running, mut names, mut skips, mut count) = (Vec::new(), Vec::new(), Vec::new(), 0);
     for (name, variable, tests, peer) in peers {
         match peer {
