@@ -6,6 +6,8 @@ on:
   workflow_dispatch:
 permissions:
   contents: read
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
 jobs:
   nightly:
     strategy:
@@ -16,8 +18,8 @@ jobs:
     timeout-minutes: 350
     steps:
       - uses: actions/checkout@v4
-        with:
-          fetch-depth: 0
-      - run: rustup update stable && rustup default stable
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --component clippy,rustfmt
+      - uses: actions/setup-go@v5
+        with: { go-version: "1.26", cache: false }
       - uses: mamba-org/setup-micromamba@v2 # The stages deny and stores install programs from conda-forge.
-      - run: sudo --preserve-env env "PATH=$PATH" .ci/nightly ${{ matrix.part }}
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/nightly ${{ matrix.part }}
