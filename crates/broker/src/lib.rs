@@ -18,6 +18,7 @@ mod links;
 mod load;
 mod loggers;
 mod long_responses;
+mod memory;
 mod metadata_barrier;
 mod mirrors;
 mod node;
@@ -33,7 +34,6 @@ mod registration;
 mod remote_logs;
 mod replicas;
 mod request_holds;
-mod response_memory;
 mod settings;
 mod share_partitions;
 mod status;
@@ -50,13 +50,13 @@ pub use fair_queue::FairQueue;
 pub use gateway::{
     ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, LoginQueue, TopicTraffic, Traffic,
 };
-pub use limits::{ClientKey, Limit, MemoryBudget, MemoryShare};
+pub use limits::{ClientKey, Limit};
 pub use links::{Purpose as LinkPurpose, QuorumChannel};
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
+pub use memory::{Charge, Memory, MemoryBudget, MemoryShare, UNCOUNTED_RESPONSE_BYTES, Use};
 pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError, check_metadata_location};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
-pub use response_memory::{Charge, ResponseMemory, UNCOUNTED_RESPONSE_BYTES};
 pub use status::{
     BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupCounts, GroupStatus, HealthStatus,
     JobCounts, LatencySample, LedSegments, NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues,

@@ -1,7 +1,5 @@
-//! The limits that keep one client from hurting the others: the node's memory budget, each request's budget, and the rule by which
-//! clients share memory. `docs/limits.md` lists them all.
+//! The fixed limits that keep one client from hurting the others, and the reasons that a client gets at any limit. `docs/limits.md` lists them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
@@ -21,123 +19,8 @@ pub(crate) const CLIENT_REQUEST_BYTES_MAX: usize = 128 << 20;
 pub(crate) const CLIENT_SESSION_BYTES_MAX: usize = 64 << 20;
 /// The work on the batches of one produce request, in decompressed bytes.
 pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
-/// Fetch responses are bounded by `fetch.max.bytes` instead.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
-
-/// The shares of the node's memory. Partitions, metadata and workers use what the shares leave unused.
-#[derive(Clone, Copy, Debug)]
-pub struct MemoryBudget(usize);
-
-impl MemoryBudget {
-    pub fn of(config: &NodeConfig) -> MemoryBudget {
-        let bytes = u64::try_from(config.zwirn_memory_max_bytes).unwrap_or(config.available_memory);
-        MemoryBudget(usize::try_from(bytes).unwrap_or(usize::MAX).max(256 << 20))
-    }
-
-    pub fn total(self) -> usize {
-        self.0
-    }
-
-    /// Frames that have arrived in part.
-    pub fn frames(self) -> usize {
-        self.0 / 8
-    }
-
-    /// Requests that wait for their response.
-    pub fn requests(self) -> usize {
-        self.0 / 8
-    }
-
-    /// The limit for the produce requests that wait for a worker after their connections have closed.
-    pub(crate) fn orphans(self) -> usize {
-        2 * self.requests()
-    }
-
-    /// Responses that their clients have not read yet, and the records that are loaded for them.
-    pub fn responses(self) -> usize {
-        self.0 / 8
-    }
-
-    /// Appends that wait for a disk.
-    pub fn writes(self) -> usize {
-        self.0 / 16
-    }
-
-    /// Groups, offsets and transactional ids.
-    pub fn coordinators(self) -> usize {
-        self.0 / 4
-    }
-
-    /// Consumers' fetch sessions.
-    pub fn sessions(self) -> usize {
-        self.0 / 32
-    }
-
-    /// The indexes of sealed segments that are being read.
-    pub(crate) fn indexes(self) -> usize {
-        self.0 / 32
-    }
-
-    /// Share sessions and the state of their partitions.
-    pub fn share_partitions(self) -> usize {
-        self.0 / 16
-    }
-
-    /// The share coordinator's ranges.
-    pub fn share_state(self) -> usize {
-        self.0 / 32
-    }
-
-    /// The sequence numbers of idempotent producers.
-    pub fn producers(self) -> usize {
-        self.0 / 8
-    }
-
-    /// The manifests, indexes and blocks that were read from remote storage.
-    pub fn remote_cache(self) -> usize {
-        (self.0 / 16).min(64 << 20)
-    }
-
-    /// The records that have arrived from remote storage after their fetch was answered.
-    pub(crate) fn late_remote_records(self) -> usize {
-        self.remote_cache() / 4
-    }
-
-    /// The buffers of uploads to remote storage.
-    pub(crate) fn remote_copies(self) -> usize {
-        self.0 / 16
-    }
-
-    /// The responses of mirrors' sources that are on their way.
-    pub(crate) fn source_fetches(self) -> usize {
-        self.0 / 16
-    }
-
-    /// The page needs no more than this for the largest record that it shows.
-    pub fn page(self) -> usize {
-        (self.0 / 8).min(256 << 20)
-    }
-
-    /// The batches of one produce request, after the topics' `compression.type` has been applied. They are appended at once, so they
-    /// delay the other producers of their disk.
-    pub(crate) fn rewritten_bytes_max(self) -> usize {
-        (self.0 / 16).min(64 << 20)
-    }
-
-    /// The rewritten and half compressed batches of all requests on the workers, apart from the largest request.
-    pub(crate) fn validation_bytes(self) -> usize {
-        self.0 / 32
-    }
-
-    pub(crate) fn response_bytes_max(self) -> usize {
-        self.responses().min(RESPONSE_BYTES_MAX)
-    }
-
-    /// The largest group that is described. The node copies and encodes a group in one turn.
-    pub(crate) fn described_bytes_max(self) -> usize {
-        (self.0 / 16).min(64 << 20)
-    }
-}
+/// The node copies and encodes a described group in one turn.
+pub(crate) const DESCRIBED_BYTES_MAX: usize = 64 << 20;
 
 /// Each fetcher costs a connection and a slot in the leader's session cache.
 pub(crate) const FETCHERS_PER_LEADER_MAX: i32 = 32;
@@ -149,14 +32,6 @@ pub(crate) fn fetchers_per_leader(config: &NodeConfig) -> u32 {
 /// Each fetcher waits for a round trip after each response, so a slow link needs several to stay busy.
 pub(crate) fn fetchers_per_source_broker(per_leader: u32) -> u32 {
     per_leader.max(4)
-}
-
-/// The use of a share of the [`MemoryBudget`], in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemoryShare {
-    pub name: &'static str,
-    pub used: usize,
-    pub limit: usize,
 }
 
 /// A limit that a client has reached, with its value. It prints as the reason that the client, the log and `zwirn why` get.
@@ -271,56 +146,4 @@ impl ClientKey {
 /// Describes a share of which one client gets `own` bytes at most.
 fn write_capped(f: &mut fmt::Formatter<'_>, what: &str, own: usize, all: usize) -> fmt::Result {
     write!(f, "the client has used up its {} MiB for {what}, or its share of all {} MiB", own >> 20, all >> 20)
-}
-
-/// Whether a user of a share may hold `own` of its `total` bytes. It may hold four times what remains free. One user therefore
-/// gets at most four fifths, and the largest users are the first to stop growing.
-pub(crate) fn may_hold(own: usize, total: usize, limit: usize) -> bool {
-    own <= limit.saturating_sub(total).saturating_mul(4)
-}
-
-/// The use of one share of the memory. Invariant: `total` is the sum of `by_client`, which has no zeros.
-#[derive(Default)]
-pub(crate) struct MemoryLedger {
-    total: usize,
-    by_client: BTreeMap<ClientKey, usize>,
-}
-
-impl MemoryLedger {
-    pub fn total(&self) -> usize {
-        self.total
-    }
-
-    pub fn held_by(&self, client: ClientKey) -> usize {
-        self.by_client.get(&client).copied().unwrap_or(0)
-    }
-
-    /// The number of clients that hold memory.
-    pub fn clients(&self) -> usize {
-        self.by_client.len()
-    }
-
-    /// The most that one client holds.
-    pub fn largest(&self) -> usize {
-        self.by_client.values().copied().max().unwrap_or(0)
-    }
-
-    pub fn allows(&self, client: ClientKey, more: usize, limit: usize) -> bool {
-        may_hold(self.held_by(client) + more, self.total + more, limit)
-    }
-
-    pub fn add(&mut self, client: ClientKey, bytes: usize) {
-        if bytes > 0 {
-            self.total += bytes;
-            *self.by_client.entry(client).or_default() += bytes;
-        }
-    }
-
-    pub fn remove(&mut self, client: ClientKey, bytes: usize) {
-        self.total -= bytes;
-        match self.held_by(client) - bytes {
-            0 => self.by_client.remove(&client),
-            left => self.by_client.insert(client, left),
-        };
-    }
 }

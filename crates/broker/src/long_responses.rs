@@ -9,7 +9,8 @@ use protocol::wire::DecodeError;
 use crate::client_queues::ClientQueues;
 use crate::effect::ConnId;
 use crate::gateway::{Context, ListSlice, ReplyTo, UNCOUNTED_BYTES};
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::ClientKey;
+use crate::memory::Holdings;
 
 /// One turn copies this much of a finished response into its frame.
 const COPY_BYTES: usize = 8 << 20;
@@ -95,7 +96,7 @@ impl LongResponse {
 #[derive(Default)]
 pub(crate) struct LongResponses {
     waiting: ClientQueues<LongResponse>,
-    memory: MemoryLedger,
+    memory: Holdings,
     paused_until_ms: BTreeMap<ClientKey, i64>,
     /// When the first slice since the last pause of all clients began, and when that pause ends.
     run_since_ms: Option<i64>,
@@ -103,6 +104,10 @@ pub(crate) struct LongResponses {
 }
 
 impl LongResponses {
+    pub fn bytes(&self) -> usize {
+        self.memory.total()
+    }
+
     pub fn next_deadline(&self) -> i64 {
         self.waiting.iter().map(|(client, _)| self.turn_ms(client)).min().unwrap_or(i64::MAX)
     }

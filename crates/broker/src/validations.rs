@@ -8,7 +8,8 @@ use protocol::PartitionKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::{BatchValidation, ConnId};
 use crate::handlers::produce::DeferredProduce;
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::ClientKey;
+use crate::memory::Holdings;
 
 /// A client keeps this many orphans that their producers will send again. An orphan is a request whose connection has closed.
 const RETRIED_ORPHANS_MAX: usize = 64;
@@ -124,7 +125,7 @@ impl Validations {
         }
         let is_orphan = |(request, _): &Validation| !request.cx.reply.to.conn().is_none_or(&is_open);
         let bytes_of = |(_, work): &Validation| work.frame().len().max(bytes_max / ORPHANS_MAX);
-        let (mut ledger, mut dropped) = (MemoryLedger::default(), Vec::new());
+        let (mut ledger, mut dropped) = (Holdings::default(), Vec::new());
         let mut retried = BTreeMap::<ClientKey, usize>::new();
         for (client, queue) in self.waiting.iter() {
             for orphan in queue.iter().filter(|validation| is_orphan(validation)) {

@@ -7,8 +7,8 @@ use metadata::config::NodeConfig;
 use protocol::Offset;
 use protocol::time::Now;
 
+use crate::memory::Memory;
 use crate::metadata_barrier::{MetadataBarrier, Ticket};
-use crate::response_memory::ResponseMemory;
 
 /// A broker has lost the controller once two heartbeats and this time have passed without a response.
 const HEARTBEAT_DELAY_MS: i64 = 1_000;
@@ -48,7 +48,7 @@ pub(crate) struct World<'a> {
     pub broker: Option<BrokerState>,
     pub is_active_controller: bool,
     pub barrier: &'a MetadataBarrier,
-    pub responses: &'a Arc<ResponseMemory>,
+    pub memory: &'a Arc<Memory>,
     pub now: Now,
 }
 

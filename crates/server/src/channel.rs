@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use broker::{Attempt, Charge, ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Node, ResponseMemory};
+use broker::{Attempt, Charge, ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Memory, Node};
 use mio::Token;
 use mio::net::TcpStream;
 use protocol::api::ApiKey;
@@ -184,10 +184,10 @@ impl Channel {
     }
 
     #[inline]
-    pub fn count_output(&mut self, responses: &Arc<ResponseMemory>) {
+    pub fn count_output(&mut self, memory: &Arc<Memory>) {
         let bytes = if self.is_from_node { 0 } else { self.output.memory() };
         if bytes != self.charge.bytes() {
-            self.charge.set(responses, self.client, bytes);
+            self.charge.set(memory, self.client, bytes);
         }
     }
 

@@ -10,14 +10,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Frame, Node, ResponseMemory, UNCOUNTED_RESPONSE_BYTES};
+use broker::{Frame, Memory, Node, UNCOUNTED_RESPONSE_BYTES};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use self::backlog::{OutputKind, WriteBacklog};
-use self::memory::ReaderScan;
+use self::memory::{ReaderScan, reserve_frames};
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation, TurnClock};
@@ -27,7 +27,8 @@ use crate::load_meter::LoadMeter;
 use crate::metrics::Metrics;
 use crate::node_lock::NodeLock;
 use crate::output::{self, Progress, Staging};
-use crate::shared::{ThreadMessage, frame_share};
+use crate::reservations::FrameRoom;
+use crate::shared::ThreadMessage;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// Queued writes keep the scratch buffers that hold their records. The thread runs them once this many are in use.
@@ -56,7 +57,7 @@ pub struct Channels {
     /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
     budget: Budget,
-    responses: Arc<ResponseMemory>,
+    memory: Arc<Memory>,
     reader_scan: ReaderScan,
     /// Connections that the node or their own unsent output holds back.
     paused: FxHashSet<Token>,
@@ -94,8 +95,8 @@ impl Channels {
             scratches: VecDeque::new(),
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
-            budget: Budget::new(shared.frame_bytes.clone(), frame_share(node.config()) / 2),
-            responses: node.response_memory().clone(),
+            budget: Budget::new(node.memory().clone(), FrameRoom::of(node).share / 2),
+            memory: node.memory().clone(),
             reader_scan: ReaderScan::default(),
             paused: FxHashSet::default(),
             ready: ReadyQueue::default(),
@@ -187,7 +188,7 @@ impl Channels {
         channel.output.push(frame);
         let is_large = channel.output.memory() > UNCOUNTED_RESPONSE_BYTES;
         if is_large {
-            channel.count_output(&self.responses);
+            channel.count_output(&self.memory);
         }
         // A channel that had output is on a list, or its socket is full. The backlog has to learn that the output has grown.
         if was_empty || (is_large && !channel.write_blocked && !self.backlog.is_empty()) {
@@ -223,6 +224,7 @@ impl Channels {
                         self.ready.count(channel.lane_client(), lane, receiving + handling, work, clock::mono_ms);
                         if channel.reservation != Reservation::None && channel.reader.kept() == 0 {
                             channel.reservation = Reservation::None;
+                            reserve_frames(node);
                             node.shared().release_frame(token);
                         }
                         end
@@ -421,7 +423,7 @@ impl Channels {
             return true;
         }
         let written = channel.write(staging, slice.unwrap_or(output::TURN_BYTES_MAX));
-        channel.count_output(&self.responses);
+        channel.count_output(&self.memory);
         match written {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;

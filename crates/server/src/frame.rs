@@ -7,9 +7,9 @@
 use std::cmp::min;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
+use broker::{Memory, Use};
 use storage::Payload;
 
 /// The minimum size of a reader's own buffer once a frame needs a second read. A reader may always have this much.
@@ -48,9 +48,8 @@ impl std::fmt::Display for FrameError {
 }
 
 /// One thread's view of the memory that the incomplete frames of all threads hold.
-#[derive(Debug)]
 pub struct Budget {
-    used: Arc<AtomicUsize>,
+    memory: Arc<Memory>,
     /// From this size on, only frames with a reservation grow.
     pub scarce_from: usize,
     /// Queued writes may still use some of them.
@@ -58,12 +57,12 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub fn new(used: Arc<AtomicUsize>, scarce_from: usize) -> Budget {
-        Budget { used, scarce_from, spares: Vec::new() }
+    pub fn new(memory: Arc<Memory>, scarce_from: usize) -> Budget {
+        Budget { memory, scarce_from, spares: Vec::new() }
     }
 
     pub fn used(&self) -> usize {
-        self.used.load(Relaxed)
+        self.memory.used(Use::Frames)
     }
 
     pub fn has_room(&self, bytes: usize) -> bool {
@@ -95,12 +94,12 @@ impl Budget {
                 old
             }
         };
-        self.used.fetch_add(new.len() - before, Relaxed);
+        self.memory.counter(Use::Frames).fetch_add(new.len() - before, Relaxed);
         new
     }
 
     fn release(&mut self, buffer: Arc<Vec<u8>>) {
-        self.used.fetch_sub(buffer.len(), Relaxed);
+        self.memory.counter(Use::Frames).fetch_sub(buffer.len(), Relaxed);
         if (SPARE_BYTES_MIN..=SPARE_BYTES_MAX).contains(&buffer.len()) && self.spares.len() < SPARES_MAX {
             self.spares.push(buffer);
         }
@@ -198,7 +197,7 @@ impl FrameReader {
     fn keep(&mut self, rest: &[u8], budget: &mut Budget) {
         (self.own, self.start, self.filled) = (rest.to_vec(), 0, rest.len());
         if !rest.is_empty() {
-            budget.used.fetch_add(rest.len(), Relaxed);
+            budget.memory.counter(Use::Frames).fetch_add(rest.len(), Relaxed);
         }
     }
 
@@ -323,6 +322,13 @@ fn deliver(
 mod tests {
     use super::*;
 
+    fn budget(scarce_from: usize) -> Budget {
+        let text =
+            "process.roles=broker\nnode.id=1\ncontroller.listener.names=CONTROLLER\ncontroller.quorum.voters=9@h:1";
+        let config = metadata::config::NodeConfig::from_text(text, "test", &[]).expect("a valid configuration").0;
+        Budget::new(Arc::new(Memory::new(&config)), scarce_from)
+    }
+
     const CONTINUE: Delivery = Delivery::Taken { is_secret: false, wants_more: true };
 
     fn feed(
@@ -376,7 +382,7 @@ mod tests {
             [1, 3, 70, 200_000, 2, 5000].iter().map(|&n| (0..n).map(|i| i as u8).collect()).collect();
         let bytes = framed(&bodies);
         for step in [1, 2, 3, 5, 63, 64, 1000, usize::MAX] {
-            let mut budget = Budget::new(Arc::default(), 1 << 20);
+            let mut budget = budget(1 << 20);
             let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
             assert_eq!(read_all(&mut reader, &mut budget, &bytes, step).expect("valid"), bodies, "step {step}");
             assert_eq!((reader.kept(), budget.used()), (0, 0), "step {step}");
@@ -385,7 +391,7 @@ mod tests {
 
     #[test]
     fn a_promise_costs_nothing() {
-        let mut budget = Budget::new(Arc::default(), 1 << 20);
+        let mut budget = budget(1 << 20);
         let mut reader = FrameReader::new(Limit(100 << 20, "a.key"));
         let mut bytes = (50_i32 << 20).to_be_bytes().to_vec();
         bytes.extend([7; 6]);
@@ -402,7 +408,7 @@ mod tests {
     fn oversized_and_negative_lengths_are_refused_at_once() {
         for announced in [-1, 0, 1001, i32::MAX, i32::MIN, i32::from_be_bytes(*b"GET ")] {
             let mut reader = FrameReader::new(Limit(1000, "a.key"));
-            let read = read_all(&mut reader, &mut Budget::new(Arc::default(), 1 << 20), &announced.to_be_bytes(), 2);
+            let read = read_all(&mut reader, &mut budget(1 << 20), &announced.to_be_bytes(), 2);
             assert_eq!(read, Err(FrameError::BadLength { announced, limit: Limit(1000, "a.key") }));
         }
     }
@@ -410,7 +416,7 @@ mod tests {
     #[test]
     fn a_reader_that_is_told_to_stop_keeps_the_rest() {
         let bodies = [vec![1; 3], vec![2; 3], vec![3; 3]];
-        let mut budget = Budget::new(Arc::default(), 1 << 20);
+        let mut budget = budget(1 << 20);
         let mut reader = FrameReader::new(Limit(1000, "a.key"));
         let mut seen = 0;
         let mut one = |_: Payload<'_>| {
@@ -429,7 +435,7 @@ mod tests {
     #[test]
     fn while_memory_is_scarce_only_a_small_frame_grows_without_a_reservation() {
         for (announced, without) in [(4_000_i32, Room::Own), (100_000, Room::Exhausted)] {
-            let mut budget = Budget::new(Arc::default(), 64);
+            let mut budget = budget(64);
             let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
             let bytes = [&announced.to_be_bytes()[..], &[1; 3_000]].concat();
             feed(&mut reader, &bytes, &mut budget, &mut |_| CONTINUE).expect("valid");

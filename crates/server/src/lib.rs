@@ -141,7 +141,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     available_memory::apply(&mut config);
     let here = std::env::current_dir().map_err(|error| format!("no working directory: {error}"))?;
     config.set_work_dir(&here);
-    let store = stores::open(&config, MemoryBudget::of(&config).remote_cache())?;
+    let store = stores::open(&config, MemoryBudget::of(&config).buffer())?;
     let listeners = sockets::bind_listeners(&mut config)?;
     let env = |name: &str| std::env::var(name).ok();
     let mut endpoints = Endpoints::find(args.http_listen, &config.zwirn_http_listen, &env)?;

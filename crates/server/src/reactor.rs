@@ -280,6 +280,7 @@ impl Reactor {
         match &mut self.services {
             Some(services) => {
                 cx.metrics.add(&std::mem::take(&mut cx.node.shared().metrics), now.mono_ms);
+                crate::available_memory::resident().into_iter().for_each(|bytes| cx.node.memory().measured(bytes));
                 services.housekeeping(cx, now);
             }
             None => cx.node.shared().metrics.add(&std::mem::take(&mut cx.metrics), now.mono_ms),

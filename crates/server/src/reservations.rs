@@ -3,12 +3,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use broker::ClientKey;
+use broker::{ClientKey, Node};
 use mio::Token;
 
 /// The largest frame of each class, and the eighths of the share for frames that its pool has. Most requests other than Produce are
 /// in the first class, and producers' default limits lie in the second.
 const CLASSES: [(usize, usize); 3] = [(64 << 10, 1), (2 << 20, 3), (usize::MAX, 8)];
+const LARGE: usize = CLASSES.len() - 1;
+
+/// The memory that frames may have at the moment.
+#[derive(Clone, Copy)]
+pub struct FrameRoom {
+    /// Frames need no reservation until they hold half of this.
+    pub share: usize,
+    /// The pool for clients' large frames, and whether a single one may exceed it.
+    large: (usize, bool),
+}
+
+impl FrameRoom {
+    pub fn of(node: &Node) -> FrameRoom {
+        let memory = node.memory();
+        let (bytes, may_exceed) = memory.room_for_large_frames();
+        match usize::try_from(node.config().queued_max_request_bytes) {
+            Ok(share @ 1..) => FrameRoom { share, large: (bytes.min(share), may_exceed) },
+            _ => FrameRoom { share: memory.requests_limit() / 4, large: (bytes, may_exceed) },
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sender {
@@ -37,13 +58,24 @@ pub struct Reservations {
 }
 
 impl Reservations {
+    /// Returns the connections that get their reservation now.
+    pub fn resize(&mut self, room: FrameRoom) -> Vec<Token> {
+        for pools in [&mut self.of_clients, &mut self.of_nodes] {
+            for (pool, (_, eighths)) in pools.iter_mut().zip(CLASSES) {
+                (pool.limit, pool.may_exceed) = (room.share / 8 * eighths, true);
+            }
+        }
+        (self.of_clients[LARGE].limit, self.of_clients[LARGE].may_exceed) = room.large;
+        self.of_clients.iter_mut().chain(&mut self.of_nodes).flat_map(Pool::grant).collect()
+    }
+
     /// Asks for the memory of a connection's frame. Returns the connections that get their reservation now, usually just this one.
-    pub fn request(&mut self, token: Token, sender: Sender, frame_bytes: usize, share: usize) -> Vec<Token> {
+    pub fn request(&mut self, token: Token, sender: Sender, frame_bytes: usize) -> Vec<Token> {
         let class = CLASSES.partition_point(|(bytes_max, _)| *bytes_max < frame_bytes);
         let pool = self.pool(class, sender);
-        pool.limit = share / 8 * CLASSES[class].1;
-        // Any frame fits half a pool, so two senders can always send at once.
-        let bytes = frame_bytes.min(pool.limit / 2).max(1);
+        // A frame counts as half a pool at most, so that two senders can always send at once. Two large ones of clients may not fit the node.
+        let is_exact = class == LARGE && matches!(sender, Sender::Client(_));
+        let bytes = if is_exact { frame_bytes } else { frame_bytes.min(pool.limit / 2).max(1) };
         let claim = Claim { class, sender, bytes, number: pool.next_number() };
         pool.update(sender, |account| {
             account.turn.get_or_insert(claim.number);
@@ -93,6 +125,8 @@ struct Account {
 #[derive(Default)]
 struct Pool {
     limit: usize,
+    /// An empty pool takes a frame of any size.
+    may_exceed: bool,
     used: usize,
     accounts: BTreeMap<Sender, Account>,
     queue: BTreeSet<(usize, Option<u64>, Sender)>,
@@ -126,7 +160,7 @@ impl Pool {
             let (&number, &(token, bytes)) = self.accounts[&sender].waiting.first_key_value()?;
             // A sender's further frames must leave as much free as it holds.
             let spare = if held == 0 { 0 } else { held + bytes };
-            if self.used == 0 || bytes + spare <= free {
+            if (self.used == 0 && self.may_exceed) || bytes + spare <= free {
                 return Some((sender, number, token, bytes));
             } else if held == 0 || held > free {
                 break;
@@ -154,7 +188,13 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
-    const SHARE: usize = 128 * MIB;
+    const SHARE: usize = 256 * MIB;
+
+    fn reservations() -> Reservations {
+        let mut reservations = Reservations::default();
+        reservations.resize(FrameRoom { share: 32 * MIB, large: (SHARE, true) });
+        reservations
+    }
 
     fn client(number: u8) -> Sender {
         Sender::Client(ClientKey::of(None, [10, 0, 0, number].into()))
@@ -162,36 +202,46 @@ mod tests {
 
     /// Asks for 500 frames, with tokens from `first`, and returns those that get a reservation.
     fn flood(reservations: &mut Reservations, first: usize, sender: Sender, bytes: usize) -> Vec<Token> {
-        (first..first + 500).flat_map(|token| reservations.request(Token(token), sender, bytes, SHARE)).collect()
+        (first..first + 500).flat_map(|token| reservations.request(Token(token), sender, bytes)).collect()
     }
 
     #[test]
     fn one_client_cannot_make_another_wait_whatever_their_sizes() {
         let sizes = [5_000, 64 << 10, MIB, 2 * MIB, 3 * MIB, 40 * MIB, 100 * MIB];
         for (hostile, innocent) in sizes.into_iter().flat_map(|hostile| sizes.map(|innocent| (hostile, innocent))) {
-            let mut reservations = Reservations::default();
+            let mut reservations = reservations();
             flood(&mut reservations, 1, client(1), hostile);
-            assert_eq!(reservations.request(Token(0), client(2), innocent, SHARE), [Token(0)], "{hostile} {innocent}");
+            assert_eq!(reservations.request(Token(0), client(2), innocent), [Token(0)], "{hostile} {innocent}");
             assert!(!reservations.is_contested(Token(0)) || innocent >= hostile, "{hostile} {innocent}");
         }
     }
 
     #[test]
     fn a_client_whose_next_frame_cannot_fit_holds_up_nobody() {
-        let mut reservations = Reservations::default();
-        reservations.request(Token(1), client(1), 3 * MIB, SHARE);
-        assert_eq!(reservations.request(Token(2), client(1), 100 * MIB, SHARE), []);
-        assert_eq!(flood(&mut reservations, 10, client(2), 5 * MIB).len(), 12);
+        let mut reservations = reservations();
+        reservations.request(Token(1), client(1), 30 * MIB);
+        assert_eq!(reservations.request(Token(2), client(1), 100 * MIB), []);
+        assert_eq!(flood(&mut reservations, 10, client(2), 5 * MIB).len(), 22);
+    }
+
+    #[test]
+    fn a_large_frame_waits_until_the_nodes_other_requests_leave_room() {
+        let mut reservations = reservations();
+        let room = |mib: usize, may_exceed| FrameRoom { share: 32 * MIB, large: (mib * MIB, may_exceed) };
+        reservations.resize(room(0, false));
+        assert!((1..=3).all(|id| reservations.request(Token(id.into()), client(id), 90 * MIB).is_empty()));
+        let granted = [room(64, true), room(170, true), room(180, false)].map(|room| reservations.resize(room));
+        assert_eq!(granted, [vec![Token(1)], vec![], vec![Token(2)]]);
     }
 
     #[test]
     fn a_newcomer_is_next_in_a_full_pool_and_nodes_and_other_sizes_do_not_wait() {
-        let mut reservations = Reservations::default();
+        let mut reservations = reservations();
         assert_eq!(flood(&mut reservations, 1_000, client(1), 100 * MIB), [Token(1_000)]);
         assert_eq!(flood(&mut reservations, 2_000, client(2), 100 * MIB), [Token(2_000)]);
-        assert_eq!(reservations.request(Token(1), client(3), MIB, SHARE), [Token(1)]);
-        assert_eq!(reservations.request(Token(2), Sender::Link(Token(2)), 100 * MIB, SHARE), [Token(2)]);
-        assert_eq!(reservations.request(Token(3), client(3), 100 * MIB, SHARE), []);
+        assert_eq!(reservations.request(Token(1), client(3), MIB), [Token(1)]);
+        assert_eq!(reservations.request(Token(2), Sender::Link(Token(2)), 100 * MIB), [Token(2)]);
+        assert_eq!(reservations.request(Token(3), client(3), 100 * MIB), []);
         assert!(reservations.is_contested(Token(1_000)) && !reservations.is_contested(Token(1)));
         assert_eq!(reservations.release(Token(1_000)), [Token(1_001)]);
         assert_eq!(reservations.release(Token(1_001)), [Token(3)]);
@@ -199,11 +249,11 @@ mod tests {
 
     #[test]
     fn every_frame_gets_its_turn_within_the_limit_and_nothing_stays_behind() {
-        let mut reservations = Reservations::default();
+        let mut reservations = reservations();
         let mut running = std::collections::VecDeque::new();
         for token in 0..600 {
             let bytes = [3, 100, 7, 30, 60][token % 5] * MIB;
-            running.extend(reservations.request(Token(token), client(token as u8 % 7), bytes, SHARE));
+            running.extend(reservations.request(Token(token), client(token as u8 % 7), bytes));
         }
         let closed: Vec<Token> = (300..350).map(Token).filter(|token| !running.contains(token)).collect();
         closed.iter().for_each(|token| running.extend(reservations.release(*token)));

@@ -7,9 +7,8 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
-use broker::{Effect, Frame, LinkId, MemoryBudget};
+use broker::{Effect, Frame, LinkId};
 use metadata::config::NodeConfig;
 use mio::{Token, Waker};
 use rustc_hash::FxHashMap;
@@ -17,7 +16,7 @@ use rustc_hash::FxHashMap;
 use crate::channel::{Channel, Purpose};
 use crate::load_meter::LoadSample;
 use crate::metrics::Metrics;
-use crate::reservations::{Reservations, Sender};
+use crate::reservations::{FrameRoom, Reservations, Sender};
 use crate::watchdog::Watchdog;
 
 /// The first thread also accepts and opens connections, and handles signals, workers and timers.
@@ -108,8 +107,6 @@ pub struct Shared {
     pub unfinished: usize,
     /// A thread is about to end the process, so the node's later effects are dropped.
     pub has_failed: bool,
-    /// The memory of all threads' incomplete frames, which they count without the lock.
-    pub frame_bytes: Arc<AtomicUsize>,
     pub reservations: Reservations,
 }
 
@@ -133,7 +130,6 @@ impl Shared {
             metrics: Metrics::default(),
             unfinished: 0,
             has_failed: false,
-            frame_bytes: Arc::default(),
             reservations: Reservations::default(),
         };
         shared.add_thread(waker);
@@ -159,14 +155,20 @@ impl Shared {
         self.states.len()
     }
 
-    pub fn reserve_frame(&mut self, token: Token, sender: Sender, bytes: usize, share: usize) {
-        for granted in self.reservations.request(token, sender, bytes, share) {
-            self.post(granted, ThreadMessage::Reserved(granted));
-        }
+    pub fn reserve_frame(&mut self, token: Token, sender: Sender, bytes: usize) {
+        self.grant(|reservations| reservations.request(token, sender, bytes));
     }
 
     pub fn release_frame(&mut self, token: Token) {
-        for granted in self.reservations.release(token) {
+        self.grant(|reservations| reservations.release(token));
+    }
+
+    pub fn resize_reservations(&mut self, room: FrameRoom) {
+        self.grant(|reservations| reservations.resize(room));
+    }
+
+    fn grant(&mut self, change: impl FnOnce(&mut Reservations) -> Vec<Token>) {
+        for granted in change(&mut self.reservations) {
             self.post(granted, ThreadMessage::Reserved(granted));
         }
     }
@@ -293,10 +295,4 @@ impl Shared {
         self.states[from].work = self.states[from].work.saturating_sub(work);
         self.states[to].work += work;
     }
-}
-
-/// The share of the memory budget for incomplete frames.
-pub fn frame_share(config: &NodeConfig) -> usize {
-    let most = usize::try_from(config.queued_max_request_bytes).ok().filter(|&bytes| bytes > 0);
-    most.unwrap_or(MemoryBudget::of(config).frames())
 }

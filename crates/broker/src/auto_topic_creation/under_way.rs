@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use metadata::is_system_topic;
 use protocol::messages::create_topics_request::CreatableTopic;
 
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::ClientKey;
+use crate::memory::Holdings;
 
 /// A small topic has a weight of 1. The last topic may exceed a limit, and internal topics are exempt.
 const CLIENT_WEIGHT_MAX: usize = 500;
@@ -14,7 +15,7 @@ const WEIGHT_MAX: usize = 10 * CLIENT_WEIGHT_MAX;
 #[derive(Default)]
 pub(super) struct CreationsUnderWay {
     topics: BTreeMap<String, (ClientKey, usize)>,
-    weights: MemoryLedger,
+    weights: Holdings,
 }
 
 impl CreationsUnderWay {

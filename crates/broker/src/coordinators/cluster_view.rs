@@ -9,7 +9,7 @@ use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
 use crate::authorization::{Requester, Rights};
-use crate::limits::MemoryBudget;
+use crate::memory::MemoryBudget;
 use crate::settings::topic_config;
 use crate::world::World;
 
@@ -94,7 +94,7 @@ impl ClusterView for World<'_> {
     /// All shards together take at most a quarter of the coordinators' memory.
     fn overdue_offsets_bytes_max(&self) -> usize {
         let shards = self.image.topic(OFFSETS_TOPIC).map_or(1, |topic| topic.partitions.len());
-        MemoryBudget::of(self.config).coordinators() / 4 / shards.max(1)
+        MemoryBudget::of(self.config).buffer() / shards.max(1)
     }
 
     fn share_settings(&self, group: &str) -> GroupSettings {

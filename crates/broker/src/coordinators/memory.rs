@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use coordinator::{Footprint, Sender};
 
 use super::Coordinators;
-use crate::limits::{ClientKey, MemoryBudget, MemoryLedger};
+use crate::limits::ClientKey;
+use crate::memory::{Holdings, Use};
 use crate::world::World;
 
 /// The latest callers of at least this many ids are remembered until their requests have taken effect.
@@ -37,7 +38,7 @@ pub(crate) enum Growth {
 /// Invariant: `ledger` holds the sum of `owners`.
 #[derive(Default)]
 pub(super) struct CoordinatorMemory {
-    ledger: MemoryLedger,
+    ledger: Holdings,
     /// By the shard's partition and the id's key.
     owners: BTreeMap<(StateKind, i32, u64), (ClientKey, usize)>,
     /// The sender of the request that is being handled.
@@ -135,7 +136,7 @@ impl Coordinators {
 
     /// The client whose request is being handled.
     pub(super) fn sender(&self, world: &World<'_>) -> Sender {
-        let (client, limit) = (self.memory.caller, MemoryBudget::of(world.config).coordinators());
+        let (client, limit) = (self.memory.caller, world.memory.limit(Use::Coordinators));
         let (key, may_assign) = (client.number(), self.has_memory_for(client, Growth::Replaces, limit));
         Sender { key, may_assign, may_operate: self.has_share_room(key), request_bytes: 0 }
     }

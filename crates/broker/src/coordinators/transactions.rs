@@ -22,8 +22,8 @@ use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, StartQuery, UnloadQuery};
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
-use crate::limits::MemoryBudget;
 use crate::links::Failure;
+use crate::memory::Use;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -151,7 +151,7 @@ impl Coordinators {
         if is_from_leader && self.transactions.predecessors.is_awaited(partition) {
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        if !self.memory.may_extend_transaction(partition, id, MemoryBudget::of(world.config).coordinators()) {
+        if !self.memory.may_extend_transaction(partition, id, world.memory.limit(Use::Coordinators)) {
             return Err(ErrorCode::PolicyViolation);
         }
         let size = self.transactions.runtime.peek(partition).map_or(0, |shard| shard.partition_count_of(id));

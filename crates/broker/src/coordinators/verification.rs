@@ -17,8 +17,9 @@ use storage::{Guard, Verification as LogVerification};
 use super::transactions::CoordinatorOp;
 use super::{Coordinators, Outcome};
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::ClientKey;
 use crate::links::{Failure, Outgoing};
+use crate::memory::Holdings;
 use crate::world::World;
 
 /// All clients share the link to a coordinator. A client begins no verification while those of its closed connections take this much.
@@ -86,7 +87,7 @@ pub(crate) struct Verification {
     retries: BTreeSet<(i64, ConnId)>,
     /// The clients of the verifications whose connections have closed.
     orphans: BTreeMap<ConnId, ClientKey>,
-    orphan_bytes: MemoryLedger,
+    orphan_bytes: Holdings,
 }
 
 impl Verification {

@@ -9,7 +9,7 @@ use protocol::api::ApiKey;
 use protocol::wire::Splice;
 use storage::FileRef;
 
-use crate::response_memory::Charge;
+use crate::memory::Charge;
 
 pub use pattern_match::PatternMatch;
 pub use validation::BatchValidation;

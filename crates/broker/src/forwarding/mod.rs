@@ -15,8 +15,9 @@ use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 
 use crate::gateway::{Client, Context, Reply, ReplyTo, applied_offset_of};
-use crate::limits::{ClientKey, Limit, MemoryLedger};
+use crate::limits::{ClientKey, Limit};
 use crate::links::REQUESTS_MAX;
+use crate::memory::Holdings;
 use crate::world::World;
 use parts::Parts;
 
@@ -106,7 +107,7 @@ struct UnappliedResponse {
 /// Invariant: `pending` holds the charge of each [`Forward`], here or on its way, until its reply.
 #[derive(Default)]
 pub(crate) struct Forwarder {
-    pending: MemoryLedger,
+    pending: Holdings,
     /// For each client with pending requests: the places of those that are under way, and the others.
     clients: BTreeMap<ClientKey, (usize, VecDeque<Box<Forward>>)>,
     waiting: VecDeque<Box<Forward>>,

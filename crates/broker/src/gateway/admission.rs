@@ -27,7 +27,8 @@ use super::turns::Turns;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES};
+use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, SMALL_FRAME_BYTES};
+use crate::memory::Use;
 use crate::world::World;
 
 /// A request may list each partition of the cluster with its topic, or with three replicas.
@@ -220,7 +221,7 @@ impl Gateway {
         }
         if lacks_memory && earlier.is_none() {
             self.note_client_id(conn, frame);
-            let limit = Limit::Requests(MemoryBudget::of(world.config).requests());
+            let limit = Limit::Requests(world.memory.limit(Use::Requests));
             self.report_limit(Some(conn), "delayed a request", limit, world.now);
         }
         self.admission.delayed.insert(conn, (cost, earlier.map_or(now_ms, |(_, since_ms)| since_ms)));
@@ -236,8 +237,8 @@ impl Gateway {
         world: &World<'_>,
     ) -> bool {
         let bytes = cost.bytes() + if head.key == ApiKey::Produce { frame.len() } else { 0 };
-        let (memory, limit) = (&self.connections.memory, || MemoryBudget::of(world.config).requests());
-        bytes > UNCOUNTED_BYTES && memory.total() > 0 && !memory.allows(connection.client_key(), bytes, limit())
+        let memory = &self.connections.memory;
+        bytes > UNCOUNTED_BYTES && memory.total() > 0 && !memory.allows(connection.client_key(), bytes, world.memory)
     }
 
     /// Returns the cost of a produce or fetch request that [`Gateway::admit_cost`] would neither delay, refuse nor time.
@@ -292,9 +293,8 @@ impl Gateway {
 
     /// Like [`Gateway::charge`], unless the client has used up its share.
     pub fn reserve(&mut self, cx: &Context, bytes: usize, world: &World<'_>) -> Result<(), Limit> {
-        let limit = MemoryBudget::of(world.config).requests();
-        if bytes > UNCOUNTED_BYTES && !self.connections.memory.allows(cx.client_key(), bytes, limit) {
-            return Err(Limit::Requests(limit));
+        if bytes > UNCOUNTED_BYTES && !self.connections.memory.allows(cx.client_key(), bytes, world.memory) {
+            return Err(Limit::Requests(world.memory.limit(Use::Requests)));
         }
         self.charge(cx, bytes);
         Ok(())

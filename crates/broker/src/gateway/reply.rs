@@ -13,7 +13,7 @@ use protocol::wire::{DecodeError, EncodeError, UnknownTags};
 use super::Gateway;
 use super::flow::Slot;
 use crate::effect::{ConnId, Effect, Frame, Region};
-use crate::response_memory::Charge;
+use crate::memory::Charge;
 
 /// Zwirn's tagged field in EnvelopeResponse. It holds the last metadata offset that the controller had applied, as an int64.
 const APPLIED_OFFSET_TAG: u32 = 0x5a57;

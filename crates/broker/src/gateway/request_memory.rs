@@ -7,7 +7,8 @@ use locks::Mutex;
 
 use super::flow::Slot;
 use crate::effect::ConnId;
-use crate::limits::{CLIENT_REQUEST_BYTES_MAX, ClientKey, MemoryLedger};
+use crate::limits::{CLIENT_REQUEST_BYTES_MAX, ClientKey};
+use crate::memory::{Holdings, Memory, Use};
 
 /// The request of a closed connection may still be carried out. It counts until its response, or for this long.
 const ORPHAN_MS: i64 = 30_000;
@@ -21,7 +22,7 @@ struct Charge {
 /// Invariant: `ledger` holds the sum of `by_request`.
 #[derive(Default)]
 struct Charges {
-    ledger: MemoryLedger,
+    ledger: Holdings,
     by_request: BTreeMap<(ConnId, Slot), Charge>,
 }
 
@@ -39,15 +40,14 @@ impl RequestMemory {
         self.total.load(Relaxed)
     }
 
-    /// A client that holds little may exceed the limit. It may add one request of any size while the others, apart from the largest,
-    /// hold half of the memory at most. The largest decides how long its requests wait, so it must not lock anybody out.
-    pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
-        let ledger = &self.charges.lock().ledger;
-        let (held, others) = (ledger.held_by(client), || ledger.total() - ledger.largest());
+    /// A client that holds little may add one request of any size while the others, apart from the largest, hold half of the ledger at
+    /// most. The largest decides how long its requests wait, so it must not lock anybody out.
+    pub fn allows(&self, client: ClientKey, bytes: usize, memory: &Memory) -> bool {
+        let (ledger, limit) = (&self.charges.lock().ledger, memory.requests_limit());
+        let held = ledger.held_by(client);
         held < CLIENT_REQUEST_BYTES_MAX
-            && (ledger.allows(client, bytes, limit)
-                || (held <= limit / 32 && others() <= limit / 2)
-                || (held + bytes <= limit / 32 && others() <= 2 * limit))
+            && (bytes <= ledger.room(client, Use::Requests, memory)
+                || (held <= limit / 32 && ledger.total() - ledger.largest() <= limit / 2))
     }
 
     pub fn charge(&self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {
@@ -91,19 +91,19 @@ impl RequestMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::replicas::tests::config;
 
     #[test]
     fn one_client_that_holds_everything_locks_out_no_other() {
-        const LIMIT: usize = 128 << 20;
+        let [small, large] =
+            [0, 1u64 << 36].map(|bytes| Memory::new(&config(&format!("zwirn.memory.max.bytes={bytes}"))));
         let [heavy, second, third] = [1, 2, 3].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
         let memory = RequestMemory::default();
-        memory.charge((ConnId(1), Slot::FIRST), heavy, LIMIT, true);
+        memory.charge((ConnId(1), Slot::FIRST), heavy, 128 << 20, true);
         memory.charge((ConnId(3), Slot::FIRST), second, 100 << 10, true);
-        assert!(memory.allows(second, 100 << 20, LIMIT) && !memory.allows(heavy, 1 << 20, LIMIT));
+        assert!(memory.allows(second, 100 << 20, &small) && !memory.allows(heavy, 1 << 20, &small));
         memory.charge((ConnId(2), Slot::FIRST), second, 100 << 20, true);
-        assert!(!memory.allows(third, 100 << 20, LIMIT) && memory.allows(third, 1 << 20, LIMIT));
-        memory.charge((ConnId(4), Slot::FIRST), second, 60 << 20, true);
-        assert!(memory.allows(third, 1 << 20, LIMIT));
-        assert!(!memory.allows(heavy, 1 << 20, 100 * LIMIT), "a large budget gives one client no more");
+        assert!(!memory.allows(third, 100 << 20, &small) && memory.allows(third, 1 << 20, &small));
+        assert!(!memory.allows(heavy, 1 << 20, &large), "a large budget gives one client no more");
     }
 }

@@ -10,7 +10,8 @@ use security::acl::{Operation, ResourceType};
 use super::Call;
 use crate::coordinators::{Coordinators, Growth};
 use crate::gateway::{Gateway, Reply};
-use crate::limits::{Limit, MemoryBudget};
+use crate::limits::Limit;
+use crate::memory::Use;
 
 /// A member keeps the names in its heartbeat, and the client id in the header. Some clients repeat them in every heartbeat, so only
 /// longer ones count as growth.
@@ -23,7 +24,7 @@ pub(crate) fn check(
     coordinators: &mut Coordinators,
     gateway: &mut Gateway,
 ) -> Result<Option<Reply>, DecodeError> {
-    let (client, limit) = (call.cx.client_key(), MemoryBudget::of(call.world.config).coordinators());
+    let (client, limit) = (call.cx.client_key(), call.world.memory.limit(Use::Coordinators));
     coordinators.set_caller(client);
     if coordinators.has_memory_for(client, Growth::Adds, limit) {
         return Ok(None);

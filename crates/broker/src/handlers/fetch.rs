@@ -122,7 +122,7 @@ fn throttle_new_connection(call: &Call<'_>, request: &FetchRequest<'_>, gateway:
 
 fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gateway) -> i32 {
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
-    let room = call.world.responses.room(|| call.cx.client_key(), call.world.config);
+    let room = call.world.memory.responses().room(|| call.cx.client_key());
     request.max_bytes.min(quota).min(i32::try_from(room).unwrap_or(i32::MAX)).min(call.world.config.fetch_max_bytes)
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn respond(
     let by_follower = matches!(fetch.wait.reader, Reader::Follower { .. });
     if !by_follower {
         // One append can end the waits of many consumers. The loaded records have their memory already.
-        let room = world.responses.room(|| fetch.wait.client_key(), world.config);
+        let room = world.memory.responses().room(|| fetch.wait.client_key());
         let loaded_bytes = u32::try_from(fetch.wait.charge.bytes()).unwrap_or(u32::MAX);
         fetch.wait.max_bytes = fetch.wait.max_bytes.min(room.max(loaded_bytes));
     }
@@ -71,7 +71,7 @@ pub(crate) fn respond(
     if by_follower {
         reply
     } else {
-        reply.with_charge(|frame| world.responses.charge(|| wait.client_key(), frame.memory()))
+        reply.with_charge(|frame| world.memory.responses().charge(|| wait.client_key(), frame.memory()))
     }
 }
 

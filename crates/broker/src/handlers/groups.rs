@@ -25,7 +25,7 @@ use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::{ClientClusterView, Coordinators, OffsetChange, Prerequisite};
 use crate::gateway::{Context, Gateway, Reply, RequestFrame};
-use crate::limits::MemoryBudget;
+use crate::limits::DESCRIBED_BYTES_MAX;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{coordinator_topic, leader_hint};
@@ -445,7 +445,7 @@ pub(super) fn shard_to_describe<'a>(
 ) -> Result<&'a GroupShard, (ErrorCode, Option<String>)> {
     let shard = coordinators.group_shard(group, &call.world).map_err(|code| (code, None))?;
     let (bytes, bytes_max) =
-        (shard.member_bytes(kind, group), MemoryBudget::of(call.world.config).described_bytes_max());
+        (shard.member_bytes(kind, group), call.world.memory.budget().buffer().min(DESCRIBED_BYTES_MAX));
     if bytes > bytes_max {
         let why = format!(
             "The members of group {} take over {} MiB, which is too much to describe.",

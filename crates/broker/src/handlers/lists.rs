@@ -6,7 +6,7 @@ use protocol::wire::Writer;
 
 use super::Call;
 use crate::gateway::{Gateway, ListSlice, Reply};
-use crate::limits::{Limit, MemoryBudget};
+use crate::limits::Limit;
 
 /// A slice ends after the item with which it has done this much work, in bytes of the response.
 const SLICE_BYTES: usize = 256 << 10;
@@ -32,11 +32,11 @@ impl Results {
 impl Call<'_> {
     /// Decides whether a list of about this size, which the request does not bound, may be encoded now.
     pub(super) fn admit_listing(&self, bytes: usize, gateway: &Gateway) -> Result<(), ErrorCode> {
-        let (world, budget) = (&self.world, MemoryBudget::of(self.world.config));
-        let (limit, code) = if bytes > budget.response_bytes_max() {
-            (Limit::ResponseBytes(budget.response_bytes_max()), ErrorCode::InvalidRequest)
-        } else if bytes > 1 << 20 && world.responses.is_used_up(self.cx.client_key(), bytes, world.config) {
-            (Limit::Responses(budget.responses()), ErrorCode::CoordinatorLoadInProgress)
+        let (world, bytes_max) = (&self.world, self.world.memory.lists_limit());
+        let (limit, code) = if bytes > bytes_max {
+            (Limit::ResponseBytes(bytes_max), ErrorCode::InvalidRequest)
+        } else if bytes > 1 << 20 && world.memory.responses().is_used_up(self.cx.client_key(), bytes) {
+            (Limit::Responses(world.memory.responses().share()), ErrorCode::CoordinatorLoadInProgress)
         } else {
             return Ok(());
         };

@@ -20,7 +20,8 @@ use crate::authorization::Rights;
 use crate::coordinators::{VerificationRequest, VerificationResults};
 use crate::effect::{BatchValidation, PendingBatch, PreparedBatch, PreparedBatches};
 use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
-use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
+use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit};
+use crate::memory::Use;
 use crate::replicas::{AwaitedOffset, ProduceWait, Replicas, ResponsePosition};
 use crate::request_holds::{AckPolicy, PartitionRef};
 use crate::settings;
@@ -319,7 +320,7 @@ fn guard_order(
 ) {
     let reason = match (code, replicas.get(key).as_deref()) {
         (ErrorCode::ThrottlingQuotaExceeded, _) => {
-            let limit = Limit::Producers(MemoryBudget::of(call.world.config).producers());
+            let limit = Limit::Producers(call.world.memory.limit(Use::Producers));
             gateway.report_refusal(call.cx, limit, call.world.now);
             limit.to_string()
         }
@@ -443,7 +444,7 @@ fn append_produced(
     }
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
-    let (ids, limit) = (partition.log().producer_id_count(), || MemoryBudget::of(call.world.config).producers());
+    let (ids, limit) = (partition.log().producer_id_count(), || call.world.memory.limit(Use::Producers));
     if !replicas.producer_memory.admits(ids, limit) && is_of_new_producer(&bytes, &partition) {
         return Err(AppendRejection::at_limit(Limit::Producers(limit())));
     }

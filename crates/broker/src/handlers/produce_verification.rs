@@ -9,7 +9,7 @@ use protocol::records::BatchHeader;
 use super::Call;
 use super::produce::{ParsedProduce, is_of_new_producer};
 use crate::coordinators::{PendingWrite, TransactionSupport, VerificationRequest, VerificationResults};
-use crate::limits::MemoryBudget;
+use crate::memory::Use;
 use crate::replicas::Replicas;
 
 /// Returns which partitions the producer's transaction may write to, or the verification that must come first.
@@ -51,9 +51,7 @@ pub(super) fn begin_verifications(
         }
         let ids = partition.log().producer_id_count();
         // The append refuses this batch.
-        if !memory.admits(ids, || MemoryBudget::of(call.world.config).producers())
-            && is_of_new_producer(bytes, &partition)
-        {
+        if !memory.admits(ids, || call.world.memory.limit(Use::Producers)) && is_of_new_producer(bytes, &partition) {
             continue;
         }
         let begun = partition.begin_verification(of_batch, header.base_sequence, support.adds, call.world.now);

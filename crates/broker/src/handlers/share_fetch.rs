@@ -22,7 +22,8 @@ use super::{Call, Handled};
 use crate::authorization::Rights;
 use crate::effect::ListenerKind;
 use crate::gateway::{Gateway, Reply, RequestFrame, client_id};
-use crate::limits::{Limit, MemoryBudget};
+use crate::limits::Limit;
+use crate::memory::Use;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::share_partitions::{
@@ -57,7 +58,7 @@ fn has_memory(
     gateway: &mut Gateway,
 ) -> bool {
     let named = partitions_of(request).map(|(key, _)| key);
-    let limit = MemoryBudget::of(call.world.config).share_partitions();
+    let limit = call.world.memory.limit(Use::SharePartitions);
     let has_memory =
         shares.has_memory_for(member, call.cx.client_key(), named.map(|key| (key, replicas.get(key).is_some())), limit);
     if !has_memory {

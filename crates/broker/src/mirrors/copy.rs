@@ -22,7 +22,7 @@ use super::requests::{Context, ResponseSlot, Target};
 use super::search::BatchSearch;
 use super::source::{Source, SourceMetadata};
 use super::topics::settings_request;
-use crate::limits::{MemoryBudget, fetchers_per_leader, fetchers_per_source_broker};
+use crate::limits::{fetchers_per_leader, fetchers_per_source_broker};
 use crate::links::Outgoing;
 use crate::replicas::{Reader, Replicas, SourceRoute};
 use crate::world::World;
@@ -234,7 +234,7 @@ impl PartitionCopy {
         let peer = metadata.brokers.get(leader).filter(|_| epoch.is_known()).ok_or(no_leader)?.clone();
         let per_broker = fetchers_per_source_broker(fetchers_per_leader(cx.world.config));
         let fetchers = image.mirrors.settings.len() * metadata.brokers.len() * per_broker as usize;
-        let share = (MemoryBudget::of(cx.world.config).source_fetches() / fetchers).clamp(1 << 20, 1 << 30) as i32;
+        let share = (cx.world.memory.budget().buffer() / fetchers).clamp(1 << 20, 1 << 30) as i32;
         let limits = Limits {
             min_bytes: 1,
             max_wait_ms: settings.fetch_wait_max_ms,

@@ -15,7 +15,7 @@ use crate::effect::{BatchValidation, Job, PatternMatch, Work};
 use crate::gateway::{Context, ListSlice, Reply, ReplyTo};
 use crate::handlers::Handled;
 use crate::handlers::produce::{DeferredProduce, Progress};
-use crate::limits::{ClientKey, Limit, MemoryBudget};
+use crate::limits::{ClientKey, Limit};
 use crate::long_responses::LongResponse;
 use crate::pattern_queue::{PatternQuery, PatternQueue};
 use crate::validations::Validations;
@@ -88,7 +88,7 @@ impl Node {
     }
 
     fn requeue(&mut self, response: LongResponse, now: Now) {
-        let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
+        let bytes_max = self.memory.lists_limit();
         if let Some(LongResponse { cx, body, .. }) = self.long_responses.put(response, bytes_max) {
             let refusal = self.refuse_at_limit(&cx, &body, Limit::ResponseBytes(bytes_max), now);
             self.finish(cx.reply, refusal);
@@ -138,7 +138,7 @@ impl Node {
     }
 
     pub(super) fn poll_validations(&mut self, now: Now) {
-        let bytes_max = MemoryBudget::of(&self.config).orphans();
+        let bytes_max = self.memory.requests_limit() / 2;
         for (dropped, work) in self.worker_queues.validations.drop_orphans(bytes_max, |conn| self.gateway.is_open(conn))
         {
             if dropped.acks == 0 {
@@ -150,13 +150,12 @@ impl Node {
     }
 
     fn begin_validation_steps(&mut self, now: Now) {
-        let budget = MemoryBudget::of(&self.config);
-        while let Some((request, mut work)) = self.worker_queues.validations.begin_step(
-            budget.validation_bytes(),
-            |key| self.replicas.is_congested(key),
-            now.mono_ms,
-        ) {
-            if work.rewritten_bytes > budget.rewritten_bytes_max() {
+        let buffer = self.memory.budget().buffer();
+        while let Some((request, mut work)) =
+            self.worker_queues.validations.begin_step(buffer / 2, |key| self.replicas.is_congested(key), now.mono_ms)
+        {
+            // The rewritten batches are appended at once, so they delay the other producers of their disk.
+            if work.rewritten_bytes > buffer.min(64 << 20) {
                 work.allowance = 0;
             }
             self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);

@@ -17,7 +17,7 @@ macro_rules! world {
             broker: $node.registration.broker(),
             is_active_controller: $node.controller.is_active(),
             barrier: &$node.barrier,
-            responses: &$node.responses,
+            memory: &$node.memory,
             now: $now,
         }
     };
@@ -94,6 +94,7 @@ use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
 use crate::long_responses::LongResponses;
+use crate::memory::Memory;
 use crate::metadata_barrier::MetadataBarrier;
 use crate::mirrors::Mirrors;
 use crate::peers::Peers;
@@ -103,7 +104,6 @@ use crate::registration::Registration;
 use crate::remote_logs::RemoteLogs;
 use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
-use crate::response_memory::ResponseMemory;
 use crate::share_partitions::SharePartitions;
 use crate::thread_state::ThreadState;
 use outbound::{Loopback, Pending};
@@ -130,7 +130,7 @@ pub struct Node {
     image: MetadataImage,
     delta: MetadataDelta,
     barrier: MetadataBarrier,
-    responses: Arc<ResponseMemory>,
+    memory: Arc<Memory>,
 
     gateway: Gateway,
     links: Mutex<Links<Pending>>,
@@ -279,9 +279,9 @@ impl Node {
         self.gateway.report_limit(Some(conn), "closed a connection", limit, now);
     }
 
-    /// The driver charges the output that its sockets have not taken.
-    pub fn response_memory(&self) -> &Arc<ResponseMemory> {
-        &self.responses
+    /// The driver counts its frames and the output that its sockets have not taken, and measures the process.
+    pub fn memory(&self) -> &Arc<Memory> {
+        &self.memory
     }
 
     /// Reports the thread time of the connection's last request, which began at `now`.
@@ -377,6 +377,9 @@ impl Node {
             first.0.get_mut().resumed_work = Default::default();
         }
         self.check_clocks(now);
+        if self.memory.begin_count(now.mono_ms) {
+            self.count_memory();
+        }
         self.replay_if_due(now);
         self.links.get_mut().tick(now, self.effects.get_mut());
         self.gateway.end_throttles(now, self.effects.get_mut());

@@ -10,9 +10,9 @@ use super::outbound::{ControllerRequest, Pending};
 use crate::can_stop::{BROKER_TIMEOUT_MS, Progress};
 use crate::coordinators::{group_counts, monitored_groups};
 use crate::gateway::{ClientSeries, LogIns, Traffic};
-use crate::limits::{MemoryBudget, MemoryShare};
 use crate::links::{Outgoing, Purpose};
 use crate::loggers::{Loggers, PartLevel};
+use crate::memory::Use;
 use crate::status::{
     BrokerStatus, ClusterStatus, GroupCounts, GroupStatus, HealthStatus, NodeStatus, QuorumStatus,
     ShareCoordinatorStatus, TopicOffsets,
@@ -28,6 +28,7 @@ impl Node {
             ..self.replicas.status(broker, &self.config)
         });
         let world = world!(self, self.recorder.last_turn());
+        self.count_memory();
         NodeStatus {
             node_id: self.config.node_id.0,
             broker,
@@ -42,7 +43,7 @@ impl Node {
                 ..self.health.status(&world)
             },
             may_be_replaced: self.may_be_replaced(),
-            memory: self.memory_shares(),
+            memory: self.memory.shares(),
             mirrors: self.mirrors.status(&self.replicas, &world),
         }
     }
@@ -60,19 +61,25 @@ impl Node {
                 || self.image.topics.keys().any(|id| self.health.has_lost_leadership(*id)))
     }
 
-    fn memory_shares(&self) -> Vec<MemoryShare> {
-        let budget = MemoryBudget::of(&self.config);
-        let shares = [
-            ("requests", self.gateway.waiting_request_bytes(), budget.requests()),
-            ("responses", self.responses.total(), budget.responses()),
-            ("coordinators", self.coordinators.memory_bytes(), budget.coordinators()),
-            ("sessions", self.replicas.sessions().consumer_bytes(), budget.sessions()),
-            ("share_sessions", self.shares.memory_bytes(), budget.share_partitions()),
-            ("share_state", self.coordinators.share_state_bytes(), budget.share_state()),
-            ("producers", self.replicas.producer_memory.bytes(), budget.producers()),
-        ];
-        let cache = self.remote_logs.store().map(|store| ("remote_cache", store.cached_bytes(), budget.remote_cache()));
-        shares.into_iter().chain(cache).map(|(name, used, limit)| MemoryShare { name, used, limit }).collect()
+    /// Reports the memory of the requests that are complete to their ledger.
+    pub fn count_requests(&self) {
+        self.memory.set(Use::Requests, self.gateway.waiting_request_bytes());
+        self.memory.set(Use::Holds, self.holds.bytes());
+        self.memory.set(Use::Lists, self.long_responses.bytes());
+        self.memory.set(Use::Writes, self.replicas.queued_write_bytes());
+        self.memory.set(Use::DeadLetters, self.shares.dead_letter_bytes());
+    }
+
+    /// Reports the memory of all components to the ledgers.
+    pub(super) fn count_memory(&self) {
+        self.count_requests();
+        self.memory.set(Use::Coordinators, self.coordinators.memory_bytes());
+        self.memory.set(Use::Sessions, self.replicas.sessions().consumer_bytes());
+        self.memory.set(Use::SharePartitions, self.shares.memory_bytes());
+        self.memory.set(Use::ShareState, self.coordinators.share_state_bytes());
+        self.memory.set(Use::Producers, self.replicas.producer_memory.bytes());
+        self.memory.set(Use::Indexes, self.replicas.sealed_index_bytes());
+        self.memory.set(Use::RemoteCache, self.remote_logs.store().map_or(0, |store| store.cached_bytes()));
     }
 
     pub fn quorum_status(&self) -> QuorumStatus {

@@ -14,7 +14,7 @@ use crate::effect::ConnId;
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost, RequestFrame};
 use crate::handlers::produce::{Obstacle, Progress};
 use crate::handlers::{Handled, fetch, produce};
-use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
+use crate::limits::{Limit, SMALL_FRAME_BYTES};
 use crate::replicas::Outcome;
 
 /// A longer request of a sliced API is never decoded as a whole.
@@ -178,7 +178,7 @@ impl Node {
 
     /// Replaces a response that is too large with a refusal. Another large one counts from now on.
     fn within_limit(&mut self, cx: &Context, body: &[u8], handled: Handled, now: Now) -> Handled {
-        let bytes_max = || MemoryBudget::of(&self.config).response_bytes_max();
+        let bytes_max = || self.memory.lists_limit();
         let bytes = match &handled {
             _ if matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) => return handled,
             Ok(Reply::Send(response)) if response.bytes.len() > SMALL_FRAME_BYTES => response.bytes.len(),
@@ -187,7 +187,7 @@ impl Node {
         if bytes > bytes_max() {
             return self.refuse_at_limit(cx, body, Limit::ResponseBytes(bytes_max()), now);
         }
-        handled.map(|reply| reply.with_charge(|_| self.responses.charge(|| cx.client_key(), bytes)))
+        handled.map(|reply| reply.with_charge(|_| self.memory.responses().charge(|| cx.client_key(), bytes)))
     }
 
     pub(super) fn finish(&mut self, to: ReplyTo, handled: Handled) {

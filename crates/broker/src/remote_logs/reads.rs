@@ -13,9 +13,9 @@ use super::fetch_quota::FetchQuota;
 use super::late_records::{LateRecords, answers};
 use super::read_queue::{RECORDS_WAIT_MS, Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
-use crate::limits::{ClientKey, MemoryBudget};
+use crate::limits::ClientKey;
+use crate::memory::{Charge, MEMORY_RETRY_MS};
 use crate::replicas::{REMOTE_BYTES_MAX, RemoteQuery, RemoteRead, Replicas};
-use crate::response_memory::{Charge, MEMORY_RETRY_MS, ResponseMemory};
 use crate::world::World;
 
 /// A failed read for dead letters takes at least this long.
@@ -150,7 +150,7 @@ impl Reads {
         let may_begin = |read: &Read| match read.record_query() {
             None => true,
             Some(_) if self.throttled_until_ms.is_some() => false,
-            Some(_) if world.responses.is_used_up(read.payer(), read.batch_bytes, world.config) => {
+            Some(_) if world.memory.responses().is_used_up(read.payer(), read.batch_bytes) => {
                 self.retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS);
                 false
             }
@@ -209,7 +209,7 @@ impl Reads {
         let log = partition.log();
         let job = match read.request.query {
             RemoteQuery::Records { query, is_check } if log.remote_head().contains(&query.offset) => {
-                let small_bytes = ResponseMemory::small_batch_bytes(world.config).max(query.bytes_max as usize);
+                let small_bytes = world.memory.responses().small_batch_bytes().max(query.bytes_max as usize);
                 let batch_bytes_max =
                     if read.payer().is_internal() { usize::MAX } else { small_bytes.max(read.batch_bytes) };
                 entry.state.remote().read(log, query, is_check, batch_bytes_max)
@@ -232,8 +232,10 @@ impl Reads {
         let query = read.as_ref().and_then(Read::record_query);
         query.iter().for_each(|query| self.quota.begin(query.bytes_max));
         let client = read.as_ref().map(|read| read.request.client);
-        let charge =
-            read.as_ref().map(|read| world.responses.charge(|| read.payer(), read.batch_bytes)).unwrap_or_default();
+        let charge = read
+            .as_ref()
+            .map(|read| world.memory.responses().charge(|| read.payer(), read.batch_bytes))
+            .unwrap_or_default();
         self.running
             .insert(self.next_job, RunningJob { key, began_ms: world.now.mono_ms, client, query, read, charge });
         outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
@@ -301,7 +303,7 @@ impl Reads {
         let read = match read {
             Some(read) if read.is_awaited(replicas) => read,
             over => {
-                let bytes_max = MemoryBudget::of(world.config).late_remote_records();
+                let bytes_max = world.memory.budget().buffer() / 4;
                 self.late.keep((key, query), records, bytes_max, world.now.mono_ms);
                 return over.into_iter().for_each(|mut read| read.time_out(replicas, world));
             }
@@ -347,8 +349,8 @@ fn fit_into_memory(read: &mut RemoteRead, replicas: &Replicas, world: &World<'_>
     let (client, mut room) = (read.client, REMOTE_BYTES_MAX);
     if let (RemoteQuery::Records { query, .. }, true) = (&mut read.query, read.is_for_fetch && !client.is_internal()) {
         let readers = world.config.remote_log_reader_threads as usize;
-        query.bytes_max = query.bytes_max.min(world.responses.part_of_free(|| client, readers, world.config));
-        room = room.min(world.responses.room(|| client, world.config));
+        query.bytes_max = query.bytes_max.min(world.memory.responses().part_of_free(|| client, readers));
+        room = room.min(world.memory.responses().room(|| client));
     }
     replicas.remote_bytes_of(read) < u64::from(room)
 }

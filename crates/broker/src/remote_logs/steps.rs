@@ -12,7 +12,7 @@ use tiering::{Context, Duty, Job, JobResult, Limits, PlantedFaults, Policy, Repl
 
 use super::metadata_topic::MetadataTopic;
 use super::{Entry, JobOf, Outcome, Partitions, status, tracked_topic};
-use crate::limits::MemoryBudget;
+use crate::memory::MemoryBudget;
 use crate::rate::{Rate, Window};
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -189,7 +189,7 @@ impl Steps {
             return 0;
         }
         (config.remote_log_manager_copier_thread_pool_size as usize)
-            .min(MemoryBudget::of(config).remote_copies() / COPY_BYTES)
+            .min(MemoryBudget::of(config).buffer() / COPY_BYTES)
             .max(1)
     }
 

@@ -209,6 +209,14 @@ impl Replicas {
         &self.dirs
     }
 
+    pub fn queued_write_bytes(&self) -> usize {
+        self.dirs.queued_bytes()
+    }
+
+    pub fn sealed_index_bytes(&self) -> usize {
+        self.reads.index_bytes()
+    }
+
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
     }

@@ -30,17 +30,8 @@ pub(crate) fn config(more: &str) -> NodeConfig {
 }
 
 pub(super) fn world<'a>(image: &'a MetadataImage, config: &'a NodeConfig, ms: i64) -> World<'a> {
-    let (barrier, responses) = (Box::leak(Box::default()), Box::leak(Box::default()));
-    World {
-        image,
-        offset: Offset(0),
-        config,
-        broker: None,
-        is_active_controller: false,
-        barrier,
-        responses,
-        now: at(ms),
-    }
+    let (barrier, memory) = (Box::leak(Box::default()), Box::leak(Box::new(Arc::new(crate::Memory::new(config)))));
+    World { image, offset: Offset(0), config, broker: None, is_active_controller: false, barrier, memory, now: at(ms) }
 }
 
 /// Returns one partition for each ISR. Broker 1 leads them.

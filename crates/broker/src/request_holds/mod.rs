@@ -12,7 +12,8 @@ use protocol::api::ApiKey;
 use crate::coordinators::{Coordinators, PREREQUISITE_WAIT_MS, Prerequisite};
 use crate::effect::ConnId;
 use crate::gateway::{Context, Gateway, HeldRequest, RequestFrame};
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::ClientKey;
+use crate::memory::Holdings;
 use crate::peers::{Doubt, Peers};
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -22,6 +23,9 @@ pub(crate) use partitions::{AckPolicy, PartitionRef};
 
 /// A turn releases no further produce request of a client once it has released this much.
 const TURN_PRODUCE_BYTES: usize = 512 << 10;
+/// Each full turn checks every hold, so the pools have fixed limits. Only those for partitions have records.
+const POOL_BYTES_MAX: usize = 5 << 20;
+const PARTITIONS_POOL_BYTES_MAX: usize = 80 << 20;
 
 enum Condition {
     /// This broker has not joined the cluster yet.
@@ -33,14 +37,13 @@ enum Condition {
 }
 
 impl Condition {
-    /// Returns the index and the size of the condition's memory pool. The pools are separate, so that the produce requests of a
-    /// failover cannot displace its metadata requests. One client may take four fifths of a pool.
-    fn pool(&self) -> (usize, usize) {
+    /// Each condition has its own pool, so that the produce requests of a failover cannot displace its metadata requests.
+    fn pool(&self) -> usize {
         match self {
-            Condition::Startup => (0, 5 << 20),
-            Condition::Doubt(_) => (1, 5 << 20),
-            Condition::Coordinator(_) => (2, 5 << 20),
-            Condition::Partitions(_) => (3, 80 << 20),
+            Condition::Startup => 0,
+            Condition::Doubt(_) => 1,
+            Condition::Coordinator(_) => 2,
+            Condition::Partitions(_) => 3,
         }
     }
 }
@@ -60,7 +63,7 @@ struct Hold {
 pub(crate) struct RequestHolds {
     /// The oldest comes first. These outlast their connections, because a producer with acks=0 may close right after it has sent.
     held: Vec<Hold>,
-    pools: [MemoryLedger; 4],
+    pools: [Holdings; 4],
     /// These need no deadline, because the work always has a result. Their connections are not read meanwhile.
     awaiting_result: BTreeMap<ConnId, HeldRequest>,
     /// The clients that have had their turn in this turn of the node.
@@ -72,6 +75,10 @@ pub(crate) struct RequestHolds {
 }
 
 impl RequestHolds {
+    pub fn bytes(&self) -> usize {
+        self.pools.iter().map(Holdings::total).sum()
+    }
+
     pub fn next_deadline(&self) -> i64 {
         self.held.iter().map(|hold| hold.deadline_ms).min().unwrap_or(i64::MAX)
     }
@@ -89,8 +96,11 @@ impl RequestHolds {
 
     /// Returns `false` if the request's client has used up its share.
     fn hold(&mut self, cx: &Context, frame: RequestFrame<'_>, condition: Condition, deadline_ms: i64) -> bool {
-        let (pool, bytes_max) = condition.pool();
-        let bytes = frame.frame.len() + if let Condition::Partitions(wait) = &condition { wait.bytes() } else { 0 };
+        let pool = condition.pool();
+        let (bytes, bytes_max) = match &condition {
+            Condition::Partitions(wait) => (frame.frame.len() + wait.bytes(), PARTITIONS_POOL_BYTES_MAX),
+            _ => (frame.frame.len(), POOL_BYTES_MAX),
+        };
         if !self.pools[pool].allows(cx.client_key(), bytes, bytes_max) {
             return false;
         }
@@ -194,7 +204,7 @@ impl RequestHolds {
         let released: Vec<Hold> = held.extract_if(.., |hold| is_over(self, hold)).collect();
         self.held = held;
         for hold in &released {
-            self.pools[hold.condition.pool().0].remove(hold.request.cx.client_key(), hold.bytes);
+            self.pools[hold.condition.pool()].remove(hold.request.cx.client_key(), hold.bytes);
         }
         released.into_iter().map(|hold| hold.request).collect()
     }
@@ -206,7 +216,7 @@ impl RequestHolds {
             "a connection has at most one held produce request"
         );
         let bytes: usize = self.held.iter().map(|hold| hold.bytes).sum();
-        assert_eq!(self.pools.iter().map(MemoryLedger::total).sum::<usize>(), bytes, "the pools count the held bytes");
+        assert_eq!(self.pools.iter().map(Holdings::total).sum::<usize>(), bytes, "the pools count the held bytes");
         self.exemptions.check();
     }
 }

@@ -15,6 +15,7 @@ use protocol::time::Now;
 use super::{Condition, RequestHolds};
 use crate::effect::{ConnId, ListenerKind};
 use crate::gateway::{Context, HeldRequest, RequestFrame};
+use crate::memory::Use;
 use crate::metadata_barrier::{BARRIER_MS, Ticket};
 use crate::replicas::{HoldReason, Replicas};
 use crate::world::World;
@@ -241,7 +242,9 @@ impl RequestHolds {
         let is_unknown = |partition| known_key(partition, world).is_none();
         let needs_barrier =
             !world.is_active_controller && (wait.need == Need::Assignment || wait.partitions.iter().any(is_unknown));
-        if !self.hold(cx, frame, Condition::Partitions(wait), until_ms) {
+        let condition = Condition::Partitions(wait);
+        let room = world.memory.room(Use::Holds, self.bytes(), self.pools[condition.pool()].held_by(cx.client_key()));
+        if frame.frame.len() > room || !self.hold(cx, frame, condition, until_ms) {
             return false;
         }
         if needs_barrier {

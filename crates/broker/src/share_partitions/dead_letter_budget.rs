@@ -5,19 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::CacheKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::DeadLetterEncoding;
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::ClientKey;
+use crate::memory::Holdings;
 
-/// No read begins while the reads, encodings and produce requests may hold this much memory.
-const MEMORY_BYTES_MAX: usize = 64 << 20;
-/// No read of a client begins while its operations may hold this much.
-const CLIENT_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
-/// Remote reads can wait for a quota or a hung store for minutes, so they have this much of their own.
-const REMOTE_BYTES_MAX: usize = 16 << 20;
-/// Operations can wait for another broker for many seconds. Beyond [`MEMORY_BYTES_MAX`], a client that holds nothing may therefore begin
+/// Operations can wait for another broker for many seconds. Beyond the limit, a client that holds nothing may therefore begin
 /// one read of at most this size, while fewer than [`RESERVE_CLIENTS`] hold memory or all hold less than twice the limit.
 const RESERVE_READ_BYTES: usize = 4 << 20;
 const RESERVE_CLIENTS: usize = 16;
-/// A client's turn ends after one remote read, after this many local ones, or when it reaches [`CLIENT_BYTES_MAX`].
+/// A client's turn ends after one remote read, after this many local ones, or when it has its part of the memory.
 const TURN_READS: u64 = 16;
 /// A client's turn on the worker ends after this many bytes, to which each encoding adds [`ENCODING_BYTES_MIN`] at least.
 const TURN_BYTES: usize = 8 << 20;
@@ -32,7 +27,7 @@ pub(super) enum Tier {
 
 #[derive(Default)]
 struct Pool {
-    reserved: MemoryLedger,
+    reserved: Holdings,
     /// The share partitions that wait for memory, each with the size of its read.
     waiting: ClientQueues<(CacheKey, usize)>,
 }
@@ -42,6 +37,9 @@ struct Pool {
 /// Invariant: the pools hold the sum of `reservations`.
 #[derive(Default)]
 pub(super) struct DeadLetterBudget {
+    /// No read begins while the reads, encodings and produce requests may hold this much, and one client gets a quarter. Remote reads can
+    /// wait for a quota or a hung store for minutes, so they have a quarter of their own.
+    bytes_max: usize,
     /// By [`Tier`]. Encodings and produce requests draw on the local pool.
     pools: [Pool; 2],
     /// The pool, the client and the bytes of each running operation, by its id.
@@ -56,6 +54,14 @@ pub(super) struct DeadLetterBudget {
 }
 
 impl DeadLetterBudget {
+    pub fn new(bytes_max: usize) -> DeadLetterBudget {
+        DeadLetterBudget { bytes_max, ..Default::default() }
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.pools.iter().map(|pool| pool.reserved.total()).sum()
+    }
+
     pub fn has_work(&self) -> bool {
         let can_encode = self.running_encoding.is_none() && self.encodings.first().is_some();
         can_encode || !self.withdrawn.is_empty() || self.next_client().is_some()
@@ -65,14 +71,14 @@ impl DeadLetterBudget {
     fn next_client(&self) -> Option<(Tier, ClientKey)> {
         let [local, remote] = &self.pools;
         let total = local.reserved.total();
-        let has_reserve = local.reserved.clients() < RESERVE_CLIENTS || total < 2 * MEMORY_BYTES_MAX;
+        let has_reserve = local.reserved.clients() < RESERVE_CLIENTS || total < 2 * self.bytes_max;
         let has_room =
             |(client, queue): &(ClientKey, &VecDeque<(CacheKey, usize)>)| match local.reserved.held_by(*client) {
-                held if total < MEMORY_BYTES_MAX => held < CLIENT_BYTES_MAX,
+                held if total < self.bytes_max => held < self.bytes_max / 4,
                 held => held == 0 && queue[0].1 <= RESERVE_READ_BYTES && has_reserve,
             };
         let next_of = |tier: Tier| Some((tier, self.pools[tier as usize].waiting.iter().find(has_room)?.0));
-        let next_remote = (remote.reserved.total() < REMOTE_BYTES_MAX).then(|| next_of(Tier::Remote));
+        let next_remote = (remote.reserved.total() < self.bytes_max / 4).then(|| next_of(Tier::Remote));
         next_remote.flatten().or_else(|| next_of(Tier::Local))
     }
 
@@ -111,7 +117,7 @@ impl DeadLetterBudget {
     pub fn reserve_in(&mut self, tier: Tier, client: ClientKey, operation: u64, bytes: usize) {
         let Pool { reserved, waiting } = &mut self.pools[tier as usize];
         reserved.add(client, bytes);
-        if reserved.held_by(client) >= CLIENT_BYTES_MAX {
+        if reserved.held_by(client) >= self.bytes_max / 4 {
             waiting.end_turn(client);
         }
         self.reservations.insert(operation, (tier, client, bytes));
@@ -145,8 +151,7 @@ impl DeadLetterBudget {
     }
 
     pub fn check(&self, is_running: impl Fn(&u64) -> bool) {
-        let total: usize = self.pools.iter().map(|pool| pool.reserved.total()).sum();
-        assert_eq!(self.reservations.values().map(|(.., bytes)| bytes).sum::<usize>(), total);
+        assert_eq!(self.reservations.values().map(|(.., bytes)| bytes).sum::<usize>(), self.bytes());
         assert!(self.reservations.keys().all(is_running), "a reservation ends with its operation");
     }
 }
@@ -160,7 +165,7 @@ mod tests {
     #[test]
     fn small_encodings_share_a_turn() {
         let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into()));
-        let (mut budget, mut order) = (DeadLetterBudget::default(), Vec::new());
+        let (mut budget, mut order) = (DeadLetterBudget::new(64 << 20), Vec::new());
         for (id, client) in (0..).zip([heavy, heavy, light, light, light]) {
             budget.reserve(client, id, 1);
             budget.add_encoding(client, id, Box::new(|| unreachable!()));
@@ -175,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_is_unloaded_loses_its_place() {
-        let (mut budget, client) = (DeadLetterBudget::default(), ClientKey::default());
+        let (mut budget, client) = (DeadLetterBudget::new(64 << 20), ClientKey::default());
         let key = |group| (PartitionKey::new(Default::default(), 0), group);
         (0..3).for_each(|group| budget.wait(Tier::Local, client, key(group), 1));
         (0..2).for_each(|group| budget.stop_waiting(key(group)));
@@ -189,7 +194,7 @@ mod tests {
         let client = |group: u64| ClientKey::of(None, [127, 0, 0, (group % 16) as u8].into());
         let key = |group| (PartitionKey::new(Default::default(), 0), group);
         for (tier, expected) in [(Tier::Remote, 16), (Tier::Local, 64)] {
-            let (mut budget, mut admitted) = (DeadLetterBudget::default(), 0);
+            let (mut budget, mut admitted) = (DeadLetterBudget::new(64 << 20), 0);
             (0..80).for_each(|group| budget.wait(tier, client(group), key(group), 1 << 20));
             while let Some((_, (_, group))) = budget.admit() {
                 budget.reserve_in(tier, client(group), group, 1 << 20);
@@ -205,9 +210,9 @@ mod tests {
     fn a_small_read_passes_another_client_and_a_large_one_waits_for_two_operations() {
         let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [127, 0, 0, host].into()));
         let key = |group| (PartitionKey::new(Default::default(), 0), group);
-        let (small, large) = (1 << 20, MEMORY_BYTES_MAX);
+        let (small, large) = (1 << 20, 64 << 20);
         for (bytes, light_bytes, expected_waits) in [(small, large, 0), (large, small, 0), (large, large, 2)] {
-            let mut budget = DeadLetterBudget::default();
+            let mut budget = DeadLetterBudget::new(64 << 20);
             (1..1_000).for_each(|group| budget.wait(Tier::Local, heavy, key(group), bytes));
             while let Some((_, (_, group))) = budget.admit() {
                 budget.reserve(heavy, group, bytes);

@@ -164,6 +164,10 @@ impl SharePartitions {
         (limit.unsigned_abs().max(READ_BYTES) as usize).max(cached.dead_letters.large_batch_bytes)
     }
 
+    pub fn dead_letter_bytes(&self) -> usize {
+        self.dead_letter_budget.bytes()
+    }
+
     /// Begins the reads that there is memory for, and the next encoding.
     pub(super) fn admit_dead_letters(&mut self, replicas: &mut Replicas, world: &World<'_>) {
         while let Some((tier, key)) = self.dead_letter_budget.admit() {

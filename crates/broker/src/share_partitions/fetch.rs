@@ -342,7 +342,7 @@ impl SharePartitions {
         }
         sort_by_turn(&mut ready, self.session(&fetch.session).and_then(|it| it.was_isolated), id);
         let (client, mut retry_ms) = (self.client_of(fetch.session.group, &fetch.session.member), None);
-        let max_bytes = fetch.max_bytes.min(world.responses.room(|| client, world.config));
+        let max_bytes = fetch.max_bytes.min(world.memory.responses().room(|| client));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
         self.visits += self.session_count / 8;

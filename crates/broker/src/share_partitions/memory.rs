@@ -12,7 +12,8 @@ use protocol::PartitionKey;
 use super::fetch::FetchPartition;
 use super::sessions::{Group, Session};
 use super::{CacheKey, GroupId, Outcome, SessionRef, SharePartitions};
-use crate::limits::{ClientKey, Limit, MemoryBudget};
+use crate::limits::{ClientKey, Limit};
+use crate::memory::Use;
 use crate::world::World;
 
 /// The memory of a group without its name, and of a session with its member's names.
@@ -49,8 +50,7 @@ impl Allowance<'_> {
 
     fn bytes(&mut self, shares: &SharePartitions, world: &World<'_>) -> &mut usize {
         self.bytes.get_or_insert_with(|| {
-            let (group, limit) =
-                (shares.groups.get(&self.session.group), MemoryBudget::of(world.config).share_partitions());
+            let (group, limit) = (shares.groups.get(&self.session.group), world.memory.limit(Use::SharePartitions));
             shares.session(self.session).map_or(0, |session| shares.room(group, session.client, limit))
         })
     }
@@ -89,7 +89,7 @@ impl Allowance<'_> {
     }
 
     pub fn report(&self, action: &'static str, shares: &mut SharePartitions, world: &World<'_>) {
-        let limit = Limit::SharePartitions(MemoryBudget::of(world.config).share_partitions());
+        let limit = Limit::SharePartitions(world.memory.limit(Use::SharePartitions));
         let conn = shares.session(self.session).map(|session| session.conn);
         if !matches!(shares.outcomes.last(), Some(Outcome::Limited { conn: last, .. }) if *last == conn) {
             shares.outcomes.push(Outcome::Limited { conn, action, limit });
@@ -152,7 +152,7 @@ impl SharePartitions {
         let group = &self.groups[&id];
         let session = group.sessions.values().next();
         let client = session.map_or_else(ClientKey::default, |session| session.client);
-        let limit = MemoryBudget::of(world.config).share_partitions();
+        let limit = world.memory.limit(Use::SharePartitions);
         let fits = count <= INCLUDED_RANGES
             || (count - INCLUDED_RANGES) * RANGE_BYTES <= self.room(Some(group), client, limit);
         if let Some(session) = session.filter(|_| !fits) {
@@ -165,7 +165,7 @@ impl SharePartitions {
     /// Remembers a partition's latest failure. Once the failures have used up their memory, it has to replace older ones.
     pub(super) fn remember_failure(&mut self, key: CacheKey, failure: DeadLetter, world: &World<'_>) {
         let Some(failures) = self.partitions.get_mut(&key).map(|cached| &mut cached.failures) else { return };
-        let limit = MemoryBudget::of(world.config).share_partitions() / FAILURES_SHARE_DIVISOR;
+        let limit = world.memory.limit(Use::SharePartitions) / FAILURES_SHARE_DIVISOR;
         let before = failure_bytes(failures);
         let bytes_max = before + limit.saturating_sub(self.failure_bytes);
         failures.push_back(failure);

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use coordinator::share_partition::{PlantedSharePartitionFaults, WriteId};
 use metadata::MetadataDelta;
+use metadata::config::NodeConfig;
 use metadata::features::SHARE_GROUPS;
 use protocol::error::ErrorCode;
 use protocol::{Offset, PartitionKey};
@@ -33,6 +34,7 @@ use replication::Isolation;
 use self::due::DuePartitions;
 use crate::effect::ConnId;
 use crate::limits::ClientKey;
+use crate::memory::MemoryBudget;
 use crate::replicas::{ReadOwner, ReadQuery, ReadResults, Reader, Replicas};
 use crate::status::ShareStatus;
 use crate::world::World;
@@ -128,8 +130,9 @@ pub(crate) struct SharePartitions {
 }
 
 impl SharePartitions {
-    pub fn new(planted: PlantedSharePartitionFaults) -> SharePartitions {
-        SharePartitions { planted, ..Default::default() }
+    pub fn new(config: &NodeConfig, planted: PlantedSharePartitionFaults) -> SharePartitions {
+        let dead_letter_budget = DeadLetterBudget::new(MemoryBudget::of(config).buffer());
+        SharePartitions { planted, dead_letter_budget, ..Default::default() }
     }
 
     pub fn is_active(&self) -> bool {

@@ -12,7 +12,7 @@ use super::ResponseRoute;
 use crate::effect::{ConnId, DeadLetterEncoding};
 use crate::limits::ClientKey;
 use crate::limits::Limit;
-use crate::response_memory::Charge;
+use crate::memory::Charge;
 
 pub(crate) enum Outcome {
     Respond(ShareResponse),

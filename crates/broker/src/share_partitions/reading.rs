@@ -25,8 +25,6 @@ const WINDOW_DELIVERIES: u32 = 4;
 const WINDOW_BYTES_MIN: u32 = 256 << 10;
 const WINDOW_BYTES_MAX: u32 = 4 << 20;
 const FIRST_WINDOW_BYTES: u32 = 1 << 20;
-/// The memory of all share partitions' windows.
-const WINDOW_MEMORY_MAX: usize = 64 << 20;
 /// The pause after a read that a change of the log has overtaken.
 const RETRY_MS: i64 = 50;
 /// A fetch waits this long for a worker's read, although its time is up or other partitions have records.
@@ -79,8 +77,8 @@ impl WindowMemory {
     }
 
     /// Returns the oldest window if it has expired or must make room. The latest one always stays.
-    fn pop_surplus(&mut self, now_ms: i64) -> Option<(CacheKey, i64)> {
-        let is_full = self.bytes > WINDOW_MEMORY_MAX && self.windows.len() > 1;
+    fn pop_surplus(&mut self, bytes_max: usize, now_ms: i64) -> Option<(CacheKey, i64)> {
+        let is_full = self.bytes > bytes_max && self.windows.len() > 1;
         let (key, expires_ms, bytes) =
             self.windows.pop_front_if(|(_, expires_ms, _)| is_full || *expires_ms <= now_ms)?;
         self.bytes -= bytes;
@@ -290,7 +288,7 @@ impl SharePartitions {
         replicas: &mut Replicas,
         world: &World<'_>,
     ) -> Result<ReadProgress, ErrorCode> {
-        let holds_too_much = || world.responses.holds_too_much(budget.client, world.config);
+        let holds_too_much = || world.memory.responses().holds_too_much(budget.client);
         loop {
             self.visits += 1;
             let partition = replicas.leader_for_reads(key.0, world.image)?;
@@ -312,7 +310,7 @@ impl SharePartitions {
             // A window would be lost if its first copy waited for other clients again. Members that share a batch need further ones.
             let lacks_memory = |batch: &LogBatch| match reader.window.as_ref() {
                 Some(window) if batch.bytes <= window.admitted_bytes => holds_too_much(),
-                _ => world.responses.is_used_up(budget.client, batch.bytes as usize, world.config),
+                _ => world.memory.responses().is_used_up(budget.client, batch.bytes as usize),
             };
             let latest;
             let (plan, batches) = match window {
@@ -407,7 +405,7 @@ impl SharePartitions {
             Err(code) => self.fail_waiters(key, code, world),
         }
         self.due.insert(key);
-        while let Some((key, expires_ms)) = self.window_memory.pop_surplus(now_ms) {
+        while let Some((key, expires_ms)) = self.window_memory.pop_surplus(world.memory.budget().buffer(), now_ms) {
             self.partitions
                 .entry(key)
                 .and_modify(|cached| _ = cached.reader.window.take_if(|window| window.expires_ms == expires_ms));
@@ -424,10 +422,10 @@ mod tests {
     #[test]
     fn the_oldest_windows_make_room_and_the_latest_one_stays() {
         let (mut memory, key) = (WindowMemory::default(), |group| (PartitionKey::new(Uuid::ZERO, 0), group));
-        (1..=3).for_each(|group| memory.add(key(group), 100, WINDOW_MEMORY_MAX / 2));
-        assert_eq!([memory.pop_surplus(0), memory.pop_surplus(0)], [Some((key(1), 100)), None]);
-        memory.add(key(4), 200, 2 * WINDOW_MEMORY_MAX);
-        assert_eq!(std::iter::from_fn(|| memory.pop_surplus(0)).count(), 2);
-        assert_eq!((memory.pop_surplus(200), memory.bytes), (Some((key(4), 200)), 0));
+        (1..=3).for_each(|group| memory.add(key(group), 100, 1_000 / 2));
+        assert_eq!([memory.pop_surplus(1_000, 0), memory.pop_surplus(1_000, 0)], [Some((key(1), 100)), None]);
+        memory.add(key(4), 200, 2 * 1_000);
+        assert_eq!(std::iter::from_fn(|| memory.pop_surplus(1_000, 0)).count(), 2);
+        assert_eq!((memory.pop_surplus(1_000, 200), memory.bytes), (Some((key(4), 200)), 0));
     }
 }

@@ -171,7 +171,7 @@ impl SharePartitions {
             request.response.fetched = self.finish_fetch(id, fetch);
             let deliveries = request.response.fetched.iter().filter_map(|(_, result)| result.as_ref().ok()?.as_ref());
             let bytes = deliveries.map(|delivery| delivery.records.memory()).sum();
-            request.response.charge = world.responses.charge(|| client, bytes);
+            request.response.charge = world.memory.responses().charge(|| client, bytes);
         }
         let results = request.acknowledged.iter().zip(&request.response.acknowledgements);
         for (counts, _) in results.filter(|(_, (_, result))| result.is_ok()) {

@@ -17,7 +17,7 @@ pub use tiering::{JobCounts, LedSegments, RemoteTraffic, TieredTopicStatus, Tier
 
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
-    pub memory: Vec<crate::limits::MemoryShare>,
+    pub memory: Vec<crate::memory::MemoryShare>,
     pub node_id: i32,
     /// `None` on a node that is only a controller.
     pub broker: Option<BrokerStatus>,

@@ -16,7 +16,7 @@ fn has_remote_records(cluster: &mut Cluster, (topic, offset): (Uuid, i64), local
 pub(super) fn unread_responses(cluster: &mut Cluster, node: i32, host: u8, mib: usize) -> broker::Charge {
     let client = broker::ClientKey::of(Some(&security::Principal::anonymous()), [127, 0, 0, host].into());
     let mut unread = broker::Charge::default();
-    unread.set(cluster.node(node).expect("runs").response_memory(), client, mib << 20);
+    unread.set(cluster.node(node).expect("runs").memory(), client, mib << 20);
     unread
 }
 
@@ -149,7 +149,7 @@ fn records_are_not_loaded_for_a_client_that_has_used_up_the_memory_for_responses
     let local = cluster.create_topic_on(&[leader], "local");
     cluster.produce_somewhere(PartitionKey::new(local, 0), &"x".repeat(50_000));
     cluster.run(30_000);
-    let memory = cluster.node(leader).expect("runs").response_memory().clone();
+    let memory = cluster.node(leader).expect("runs").memory().clone();
     for topic in [remote, local] {
         let waits = [2, 1].map(|host| {
             let (unread, conn) = (unread_responses(&mut cluster, leader, host, 40), cluster.connect(leader, 0));
@@ -164,7 +164,7 @@ fn records_are_not_loaded_for_a_client_that_has_used_up_the_memory_for_responses
             assert!(response.responses[0].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty()));
             has_waited
         });
-        assert_eq!((waits, memory.total()), ([false, true], 0));
+        assert_eq!((waits, memory.responses().total()), ([false, true], 0));
     }
 }
 
@@ -234,7 +234,7 @@ fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {
     cluster.await_local_start(topic, 2);
     cluster.set("max.message.bytes", "1000");
     let leader = cluster.leader(topic);
-    let memory = cluster.node(leader).expect("runs").response_memory().clone();
+    let memory = cluster.node(leader).expect("runs").memory().clone();
     let unread = [2, 3, 4].map(|host| unread_responses(&mut cluster, leader, host, 40));
     assert!(cluster.ask(leader, ApiKey::Fetch, 17, &fetch_request(topic, 0)).len() > 200_000);
     let (conn, frame) =
@@ -244,5 +244,5 @@ fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {
     assert!(cluster.answers.get(&conn).is_none_or(|answers| answers.is_empty()));
     drop(unread);
     cluster.run(50);
-    assert!(cluster.answers[&conn][0].len() > 2_200_000 && memory.total() == 0);
+    assert!(cluster.answers[&conn][0].len() > 2_200_000 && memory.responses().total() == 0);
 }

@@ -42,7 +42,7 @@ impl WriteBacklog {
     }
 
     pub fn configure(&mut self, config: &NodeConfig, threads: usize) {
-        self.memory_max = MemoryBudget::of(config).responses() / 2 / threads;
+        self.memory_max = MemoryBudget::of(config).buffer() / threads;
     }
 
     #[inline]

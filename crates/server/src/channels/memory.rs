@@ -3,15 +3,14 @@
 
 use std::cmp::Reverse;
 
-use broker::{Limit, MemoryBudget, UNCOUNTED_RESPONSE_BYTES};
+use broker::{Limit, UNCOUNTED_RESPONSE_BYTES};
 use mio::Token;
 
 use super::Channels;
 use crate::channel::{Channel, Purpose, Reservation};
 use crate::clock;
 use crate::node_lock::NodeLock;
-use crate::reservations::Sender;
-use crate::shared::frame_share;
+use crate::reservations::{FrameRoom, Sender};
 
 /// A frame has stalled if it has made no progress at this many checks, which are half a second apart.
 const STALLED_CHECKS: u8 = 4;
@@ -29,6 +28,14 @@ pub(super) struct ReaderScan {
     bytes: usize,
 }
 
+/// Grants the reservations that the node's other requests leave room for now.
+pub(super) fn reserve_frames(node: &mut NodeLock) -> FrameRoom {
+    node.count_requests();
+    let room = FrameRoom::of(node);
+    node.shared().resize_reservations(room);
+    room
+}
+
 impl Channels {
     /// The connection is not read until its thread gets [`crate::shared::ThreadMessage::Reserved`].
     pub(super) fn reserve_frame(&mut self, token: Token, node: &mut NodeLock) {
@@ -39,8 +46,8 @@ impl Channels {
             Purpose::Conn { .. } => Sender::Client(channel.client),
         };
         channel.reservation = Reservation::Waiting;
-        let share = frame_share(node.config());
-        node.shared().reserve_frame(token, sender, channel.reader.announced(), share);
+        reserve_frames(node);
+        node.shared().reserve_frame(token, sender, channel.reader.announced());
     }
 
     pub fn on_reserved(&mut self, token: Token) {
@@ -52,7 +59,7 @@ impl Channels {
 
     /// Returns the connections that have to give up their stalled frames, because others wait for that memory.
     pub fn evict_slow_senders(&mut self, node: &mut NodeLock) -> Vec<Token> {
-        let share = frame_share(node.config());
+        let share = reserve_frames(node).share;
         self.budget.scarce_from = share / 2;
         let mut evicted = Vec::new();
         for (token, channel) in &mut self.all {
@@ -73,11 +80,11 @@ impl Channels {
     /// and beyond twice the share any with a full socket, unless it holds loaded records.
     #[inline]
     pub fn evict_slow_readers(&mut self, node: &mut NodeLock) -> Vec<Token> {
-        let (total, share) = (self.responses.total(), MemoryBudget::of(node.config()).responses());
-        if total <= share {
+        let responses = self.memory.responses();
+        if !responses.are_too_many() {
             return Vec::new();
         }
-        let now = clock::now();
+        let (total, share, now) = (responses.total(), responses.share(), clock::now());
         if now.mono_ms < self.reader_scan.next_ms && total <= self.reader_scan.bytes + share / 4 {
             return Vec::new();
         }
@@ -86,8 +93,7 @@ impl Channels {
             |channel: &Channel| channel.write_blocked && channel.charge.bytes() > UNCOUNTED_RESPONSE_BYTES;
         let mut blocked = Vec::from_iter(self.all.iter_mut().filter(|(_, it)| is_candidate(it)));
         // Among equals the newest connection goes first, or clients that reconnect would keep each other from finishing.
-        blocked
-            .sort_by_cached_key(|(token, it)| Reverse((self.responses.held_by(it.client), it.charge.bytes(), **token)));
+        blocked.sort_by_cached_key(|(token, it)| Reverse((responses.held_by(it.client), it.charge.bytes(), **token)));
         let (mut stalled, mut reading) = (Vec::new(), Vec::new());
         for (token, channel) in blocked {
             if channel.blocked_ms - channel.last_written_ms >= STALLED_MS {
@@ -108,13 +114,13 @@ impl Channels {
         // Readers keep this thread's part of the share, because the excess may consist of loaded records.
         for (candidates, limit, kept_bytes) in [(stalled, share, 0), (reading, 2 * share + spared_bytes, own_part)] {
             // Only the largest clients lose connections, whichever threads have them.
-            let level = self.responses.fair_level(limit);
+            let level = responses.fair_level(limit);
             let mut bytes: usize = candidates.iter().map(|(_, channel)| channel.charge.bytes()).sum();
             for (token, channel) in candidates {
                 if let Purpose::Conn { id, .. } = channel.purpose
                     && bytes > kept_bytes
-                    && self.responses.total() > limit
-                    && self.responses.held_by(channel.client) > level
+                    && responses.total() > limit
+                    && responses.held_by(channel.client) > level
                 {
                     node.evicted(id, Limit::Responses(share), now);
                     bytes -= std::mem::take(&mut channel.charge).bytes();
@@ -122,7 +128,7 @@ impl Channels {
                 }
             }
         }
-        self.reader_scan = ReaderScan { next_ms: now.mono_ms + SCAN_MS, bytes: self.responses.total() };
+        self.reader_scan = ReaderScan { next_ms: now.mono_ms + SCAN_MS, bytes: responses.total() };
         evicted
     }
 }

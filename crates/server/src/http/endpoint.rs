@@ -286,7 +286,7 @@ impl Endpoint {
             connection.transport.into_socket().into()
         };
         let (config, memory_bytes) =
-            (self.settings.config.clone(), broker::MemoryBudget::of(&self.settings.config).page());
+            (self.settings.config.clone(), 2 * broker::MemoryBudget::of(&self.settings.config).buffer());
         (self.handoffs)(Handoff { stream, peer, is_encrypted, head, body_start, config, memory_bytes });
         Ok(())
     }

@@ -50,9 +50,9 @@ pub fn clients<'a>(series: impl Iterator<Item = ClientSeries<'a>>) -> String {
 
 fn memory(page: &mut Page, shares: &[MemoryShare]) {
     let label = |share: &MemoryShare| format!("share=\"{}\"", share.name);
-    page.family("zwirn_memory_used_bytes", "gauge", "Estimated memory in use, by share of the node's budget.");
+    page.family("zwirn_memory_used_bytes", "gauge", "Estimated memory in use, by kind.");
     shares.iter().for_each(|share| page.value("zwirn_memory_used_bytes", &label(share), share.used));
-    page.family("zwirn_memory_limit_bytes", "gauge", "The size of each share of the node's memory budget.");
+    page.family("zwirn_memory_limit_bytes", "gauge", "The memory that the other kinds leave to each kind.");
     shares.iter().for_each(|share| page.value("zwirn_memory_limit_bytes", &label(share), share.limit));
 }
 

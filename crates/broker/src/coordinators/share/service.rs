@@ -16,7 +16,7 @@ use super::messages::{Items, encode_response};
 use crate::coordinators::runtime::{Completion, Runtime};
 use crate::coordinators::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
-use crate::limits::MemoryBudget;
+use crate::memory::Use;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -90,7 +90,7 @@ impl StateService {
         world: &World<'_>,
     ) -> bool {
         let (StateRequest::Write(write), Some(shard)) = (request, self.runtime.peek(shard)) else { return true };
-        let (limit, now_ms) = (MemoryBudget::of(world.config).share_state(), world.now.mono_ms);
+        let (limit, now_ms) = (world.memory.limit(Use::ShareState), world.now.mono_ms);
         if now_ms >= self.measure_at_ms && shard.growth(key, write, usize::MAX) != Some(0) {
             (self.used_bytes, self.measure_at_ms) = (self.extra_bytes(), now_ms + MEASURE_MS);
         }

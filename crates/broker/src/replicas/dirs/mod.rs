@@ -22,7 +22,7 @@ use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, LogEnd,
 
 use super::{Outcome, Replica};
 use crate::effect::WriteId;
-use crate::limits::MemoryBudget;
+use crate::memory::MemoryBudget;
 use disk_space::DiskSpace;
 use write_queue::DirectoryQueue;
 
@@ -82,7 +82,7 @@ pub(crate) struct LogDirs {
 
 impl LogDirs {
     pub fn new(config: &NodeConfig, Directories { backlog, online, missing }: Directories) -> Self {
-        let share = MemoryBudget::of(config).writes() / config.log_dirs.len().max(1);
+        let share = MemoryBudget::of(config).buffer() / config.log_dirs.len().max(1);
         let queue = |dir: &LogDir| DirectoryQueue::new(DirectoryWrites::new(&backlog, &dir.path, share));
         Self {
             queues: online.iter().map(queue).collect(),
@@ -214,6 +214,10 @@ impl LogDirs {
 
     pub fn next_retry_ms(&self) -> i64 {
         self.queues.iter().map(DirectoryQueue::next_deadline).fold(i64::MAX, i64::min)
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.queues.iter().map(|queue| queue.writes().queued_bytes() as usize).sum()
     }
 
     // Free space.

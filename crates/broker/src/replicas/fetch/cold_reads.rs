@@ -11,10 +11,10 @@ use storage::{COPY_BYTES_MAX, ColdRead, ReadAnswer};
 use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, RemoteQuery, Turn};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
-use crate::limits::{ClientKey, MemoryBudget};
+use crate::limits::ClientKey;
+use crate::memory::MEMORY_RETRY_MS;
 use crate::replicas::lifecycle::future_replicas::CopyId;
 use crate::replicas::{Outcome, ReplicaTable, Task, World};
-use crate::response_memory::MEMORY_RETRY_MS;
 
 /// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
 /// Otherwise a slow disk's reads would always be given up.
@@ -323,7 +323,7 @@ impl ColdReads {
     }
 
     fn begin_steps(&mut self, dir: usize, table: &ReplicaTable, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
-        let lacks_memory = |client| world.responses.is_used_up(client, usize::MAX, world.config);
+        let lacks_memory = |client| world.memory.responses().is_used_up(client, usize::MAX);
         while let Some(ReadStep { turn, operation, queries, has_more }) =
             self.queues.entry(dir).or_default().begin_step(lacks_memory)
         {
@@ -412,12 +412,19 @@ impl ColdReads {
         Some(Completion { then: operation.then, results: operation.results, is_last: true })
     }
 
-    /// Drops the indexes that a read has loaded if they exceed the memory budget.
+    /// Drops the indexes that a read has loaded if other state needs their memory.
     pub fn limit_indexes(&mut self, read: &mut ColdRead, world: &World<'_>) {
-        match self.index_bytes + read.index_bytes() {
-            bytes if bytes <= MemoryBudget::of(world.config).indexes() => self.index_bytes = bytes,
-            _ => read.drop_indexes(),
+        let bytes = self.index_bytes + read.index_bytes();
+        if bytes <= world.memory.budget().buffer() / 2 || world.memory.surplus() == 0 {
+            self.index_bytes = bytes;
+            world.memory.set(crate::memory::Use::Indexes, bytes);
+        } else {
+            read.drop_indexes();
         }
+    }
+
+    pub fn index_bytes(&self) -> usize {
+        self.index_bytes
     }
 }
 

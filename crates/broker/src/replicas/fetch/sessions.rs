@@ -18,7 +18,8 @@ use security::Principal;
 use super::session_update::{self, Membership, TopicNames};
 use crate::authorization::Rights;
 use crate::gateway::Context;
-use crate::limits::{CLIENT_SESSION_BYTES_MAX, Limit, MemoryBudget, may_hold};
+use crate::limits::{CLIENT_SESSION_BYTES_MAX, Limit};
+use crate::memory::Use;
 use crate::world::World;
 
 pub(crate) struct CachedSession {
@@ -242,8 +243,8 @@ impl Sessions {
     /// Whether a client may keep its sessions and add `bytes`. Idle sessions of any client make room.
     fn make_room(&self, owner: SessionOwner, bytes: usize, world: &World<'_>, orphans: &mut Vec<Orphan>) -> bool {
         let SessionOwner::Consumer(client) = owner else { return true };
-        let (limit, mut cache) = (MemoryBudget::of(world.config).sessions(), self.cache.lock());
-        let fits = cache.make_room(client, |own, total| may_keep(own + bytes, total + bytes, limit), world.now);
+        let mut cache = self.cache.lock();
+        let fits = cache.make_room(client, |own, total| may_add(bytes, own, total, world), world.now);
         let evicted = cache.take_evicted();
         drop(cache);
         evicted.iter().for_each(|evicted| self.retire(evicted, orphans));
@@ -270,9 +271,8 @@ impl Sessions {
         if has_too_many_missing(session, world) {
             return Some(Limit::MissingPartitions(MISSING_MAX));
         }
-        let (bytes, limit) = (session.bytes(), MemoryBudget::of(world.config).sessions());
         let (own, total) = self.cache.lock().bytes_of(client);
-        (!may_keep(own + bytes, total + bytes, limit)).then_some(Limit::Sessions(limit))
+        (!may_add(session.bytes(), own, total, world)).then(|| Limit::Sessions(world.memory.limit(Use::Sessions)))
     }
 
     /// The id of the fetch that waits in a session.
@@ -340,9 +340,11 @@ impl Sessions {
     }
 }
 
-/// Whether a client may have `own` of the sessions' `total` bytes.
-fn may_keep(own: usize, total: usize, limit: usize) -> bool {
-    own <= CLIENT_SESSION_BYTES_MAX && may_hold(own, total, limit)
+/// Whether a client that has `own` of the sessions' `total` bytes may keep them and add `more`. A consumer works without a session,
+/// so sessions take no memory that other state is short of.
+fn may_add(more: usize, own: usize, total: usize, world: &World<'_>) -> bool {
+    let is_spared = own + more <= world.memory.budget().buffer() / 8 || world.memory.surplus() == 0;
+    own + more <= CLIENT_SESSION_BYTES_MAX && more <= world.memory.room(Use::Sessions, total, own) && is_spared
 }
 
 fn has_too_many_missing(session: &FetchSession, world: &World<'_>) -> bool {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use locks::ReadGuard;
 use replication::Partition;
 
-use crate::limits::may_hold;
+use crate::memory::room_within;
 
 /// The memory of one producer's state in one partition.
 const PRODUCER_BYTES: usize = 256;
@@ -41,7 +41,7 @@ impl ProducerMemory {
     // DIFFERS: Kafka accepts any number of producer ids (KIP-936 proposes a quota). Zwirn refuses new ones with
     // THROTTLING_QUOTA_EXCEEDED in the partitions that have the most, once their memory is used up.
     pub fn admits(&self, ids: usize, limit: impl FnOnce() -> usize) -> bool {
-        ids < GUARANTEED_IDS || may_hold(ids * PRODUCER_BYTES, self.bytes(), limit())
+        ids < GUARANTEED_IDS || room_within(limit(), self.bytes(), ids * PRODUCER_BYTES) > 0
     }
 
     pub fn add(&self, ids: usize) {

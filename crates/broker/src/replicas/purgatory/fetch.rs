@@ -18,8 +18,8 @@ use crate::effect::ConnId;
 use crate::fair_queue::FairQueue;
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::limits::ClientKey;
+use crate::memory::Charge;
 use crate::replicas::FetchSource;
-use crate::response_memory::Charge;
 use crate::world::World;
 
 pub(crate) struct FetchWait {
@@ -60,14 +60,14 @@ impl FetchWait {
 
     /// Whether the fetch holds records while its client has no memory for further reads. It has to be answered, or those would wait for it.
     pub fn blocks_own_reads(&self, world: &World<'_>) -> bool {
-        self.charge.bytes() > 0 && world.responses.is_used_up(self.client_key(), usize::MAX, world.config)
+        self.charge.bytes() > 0 && world.memory.responses().is_used_up(self.client_key(), usize::MAX)
     }
 
     /// Call this after each change of `loaded`.
     pub fn count_loaded(&mut self, world: &World<'_>) {
         let Some(client) = self.requester.as_ref().map(Requester::client_key) else { return };
         let bytes = self.loaded.values().flatten().map(|records| records.plan.memory()).sum();
-        self.charge.set(world.responses, client, bytes);
+        self.charge.set(world.memory, client, bytes);
     }
 
     pub fn rights<'a>(&self, world: &World<'a>) -> Rights<'a> {

@@ -53,7 +53,7 @@ fn random_readers_keep_the_limits_and_a_client_with_its_fair_part_loses_nothing(
     const CLIENTS: u8 = 4;
     const BYTES_MAX: usize = 8 << 20;
     let (mut fixture, mut rng) = (Fixture::start(SMALL_BUDGET), fastrand::Rng::with_seed(1));
-    let memory = fixture.on(FIRST).cx.node.response_memory().clone();
+    let memory = fixture.on(FIRST).cx.node.memory().clone();
     let (mut readers, mut closed) = (Vec::new(), [0; 2]);
     for _ in 0..300 {
         let (thread, host, is_stalled) = (rng.usize(..2), rng.u8(..CLIENTS).min(rng.u8(..CLIENTS)), rng.u8(..4) == 0);
@@ -61,8 +61,8 @@ fn random_readers_keep_the_limits_and_a_client_with_its_fair_part_loses_nothing(
         let bytes = rng.usize(100_000..BYTES_MAX >> host);
         fixture.block((thread, token), host, bytes, is_stalled);
         readers.push((peer, (thread, token), host, bytes, is_stalled));
-        let held = Vec::from_iter((0..CLIENTS).map(|host| memory.held_by(client(host))));
-        let total = memory.total();
+        let held = Vec::from_iter((0..CLIENTS).map(|host| memory.responses().held_by(client(host))));
+        let total = memory.responses().total();
         for thread in [thread, 1 - thread] {
             let reactor = fixture.on(thread);
             reactor.cx.channels.configure(&reactor.cx.node, 2);
@@ -74,8 +74,8 @@ fn random_readers_keep_the_limits_and_a_client_with_its_fair_part_loses_nothing(
             closed[usize::from(*is_stalled)] += usize::from(!is_open);
             is_open
         });
-        assert_eq!(memory.total(), readers.iter().map(|(.., bytes, _)| bytes).sum::<usize>());
-        assert!(memory.total() <= 2 * SHARE + 2 * BYTES_MAX);
+        assert_eq!(memory.responses().total(), readers.iter().map(|(.., bytes, _)| bytes).sum::<usize>());
+        assert!(memory.responses().total() <= 2 * SHARE + 2 * BYTES_MAX);
         if rng.u8(..3) == 0 {
             let (_, (thread, token), ..) = readers.swap_remove(rng.usize(..readers.len()));
             fixture.on(thread).cx.close_all([token]);
