@@ -8,6 +8,7 @@ use protocol::messages::{
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
 use protocol::{LeaderEpoch, NodeId, Offset};
+use storage::free_space::is_out_of_space;
 
 use crate::control;
 use crate::effect::{Failure, Response};
@@ -317,6 +318,8 @@ impl Quorum {
                 }
                 action
             }
+            // A truncation or a download could not begin, and the leader repeats its answer.
+            Err(error) if is_out_of_space(&error) => PeerAction::BackOff,
             Err(error) => {
                 self.fail(format!("cannot write the metadata log: {error}"));
                 PeerAction::BackOff
@@ -479,6 +482,13 @@ impl Quorum {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                 tracing::error!(%id, %error, "the leader has sent a damaged snapshot; this node asks again");
+                return PeerAction::Denied;
+            }
+            Err(error) if is_out_of_space(&error) => {
+                tracing::error!(%id, %error, "the disk has no space for the leader's snapshot; this node asks again");
+                if let Role::Follower(follower) = &mut self.role {
+                    follower.download.take().into_iter().for_each(|part| part.discard());
+                }
                 return PeerAction::Denied;
             }
             Err(error) => {

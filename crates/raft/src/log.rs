@@ -256,10 +256,11 @@ impl MetadataLog {
     }
 
     pub fn truncate_to(&mut self, offset: Offset, now: Now) -> io::Result<()> {
-        if offset < self.log.end_offset() {
+        let is_shortened = offset < self.log.end_offset();
+        self.log.truncate_to(offset, Reason::Diverged, now)?;
+        if is_shortened {
             self.recent = RecentBatches::default();
         }
-        self.log.truncate_to(offset, Reason::Diverged, now)?;
         self.trim_quarantine()?;
         let end = self.log.end_offset();
         self.first_batch = self.first_batch.filter(|(offset, _)| *offset < end);

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId, Offset};
+use storage::free_space::is_out_of_space;
 use storage::{DiskRef, FlushWork, LogConfig};
 
 use crate::config::QuorumConfig;
@@ -37,9 +38,14 @@ const FIRST_ELECTION_MS: std::ops::Range<i64> = 20..120;
 /// A bound on the role changes in one turn. The longest chain is Unattached, Prospective, Candidate, Leader.
 const STEPS_MAX: usize = 8;
 
+/// A write that a full disk has refused is repeated after this time.
+const FULL_DISK_RETRY_MS: i64 = 250;
+
 /// A write that must be durable before this node sends anything else.
 enum PendingWrite {
     Election(ElectionState),
+    /// The disk had no space for this state. The write is repeated at this time.
+    RefusedElection(ElectionState, i64),
     /// A downloaded snapshot and its size.
     Snapshot(OffsetAndEpoch, u64),
     GapClosing,
@@ -357,7 +363,7 @@ impl Quorum {
     /// The monotonic time at which [`Quorum::tick`] has something to do.
     pub fn next_deadline(&self) -> i64 {
         if self.is_stopped || self.failed.is_some() || self.waits_for_disk() {
-            return i64::MAX;
+            return self.rewrite_due_ms().filter(|_| self.failed.is_none()).unwrap_or(i64::MAX);
         }
         let role = match &self.role {
             Role::Unattached(r) => r.election_due_ms,
@@ -478,11 +484,18 @@ impl Quorum {
     }
 
     /// Called when queued writes of the log have run.
+    // DIFFERS: A Kafka node stops if the disk of its metadata log is full. Here it repeats the write until there is space, and a
+    // leader resigns meanwhile unless it is the only voter.
     pub fn on_log_written(&mut self, result: io::Result<()>) {
         match result.and(self.log.on_written()) {
             Ok(()) => self.flush(),
             // The write is repeated.
             Err(error) if storage::checkpoint::has_too_many_files(&error) => {}
+            Err(error) if is_out_of_space(&error) => {
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.resign_requested |= !leader.is_sole_voter();
+                }
+            }
             Err(error) => self.fail(format!("cannot append to the metadata log: {error}")),
         }
     }
@@ -527,6 +540,12 @@ impl Quorum {
             effects.retain(|effect| matches!(effect, Effect::Fatal { .. }));
             return effects;
         }
+        let is_rewrite_due = self.rewrite_due_ms().is_some_and(|due_ms| due_ms <= now.mono_ms);
+        let mut since_ms = now.mono_ms;
+        if let Some((PendingWrite::RefusedElection(state, _), first_ms)) = self.writing.take_if(|_| is_rewrite_due) {
+            self.unwritten.get_or_insert(state);
+            since_ms = first_ms;
+        }
         if self.writing.is_some() {
             return Vec::new();
         }
@@ -540,8 +559,12 @@ impl Quorum {
         } else {
             return std::mem::take(&mut self.effects);
         };
-        self.writing = Some((writing, now.mono_ms));
+        self.writing = Some((writing, since_ms));
         vec![Effect::Write(work)]
+    }
+
+    fn rewrite_due_ms(&self) -> Option<i64> {
+        if let Some((PendingWrite::RefusedElection(_, due_ms), _)) = self.writing { Some(due_ms) } else { None }
     }
 
     /// The quorum makes no decisions while this holds, so the log cannot change under a downloaded snapshot.
@@ -559,6 +582,22 @@ impl Quorum {
         let Some((written, since_ms)) = self.writing.take() else { return };
         match (written, result) {
             (PendingWrite::Election(state), Ok(())) => self.persisted = Some(state),
+            // A broker that never votes goes on, because the records that it fetches may free its disk.
+            (PendingWrite::Election(state), Err(error)) if is_out_of_space(&error) && !self.needs_flush() => {
+                self.persisted = Some(state);
+            }
+            (PendingWrite::Election(state), Err(error))
+                if is_out_of_space(&error) && self.shutdown_due_ms.is_none() =>
+            {
+                if now.mono_ms - since_ms < FULL_DISK_RETRY_MS {
+                    tracing::error!(%error, "the disk of the metadata log is full, so this voter is silent until there is space");
+                }
+                self.writing = Some((PendingWrite::RefusedElection(state, now.mono_ms + FULL_DISK_RETRY_MS), since_ms));
+                return;
+            }
+            (PendingWrite::RefusedElection(..), _) => unreachable!("no work runs for it"),
+            // The leader offers the snapshot again.
+            (PendingWrite::Snapshot(..), Err(error)) if is_out_of_space(&error) => {}
             (PendingWrite::Election(_), Err(error)) => {
                 let path = self.state_file.path().display().to_string();
                 return self.fail(format!("cannot write {path}: {error}"));
@@ -662,7 +701,7 @@ impl Quorum {
 
     fn being_written(&self) -> Option<&ElectionState> {
         match &self.writing {
-            Some((PendingWrite::Election(state), _)) => Some(state),
+            Some((PendingWrite::Election(state) | PendingWrite::RefusedElection(state, _), _)) => Some(state),
             _ => None,
         }
     }

@@ -74,6 +74,10 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// The free and total bytes of the file system of `path`.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
+    /// Creates an empty file that takes this much space. It may do nothing.
+    fn allocate(&self, _path: &Path, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
     /// A number that is equal for the paths of one file system.
     fn device(&self, _path: &Path) -> Option<u64> {
         None

@@ -18,6 +18,7 @@ mod epochs;
 mod export;
 mod flush;
 mod follower;
+pub mod free_space;
 mod index;
 mod local_batches;
 mod log;

@@ -52,6 +52,8 @@ struct Tree {
     fails_once: bool,
     /// The files below this path may hold this many bytes in total.
     capacity: Option<(PathBuf, u64)>,
+    /// The sizes of [`Disk::allocate`]. They count while their files exist.
+    allocations: BTreeMap<PathBuf, u64>,
     /// The machine's wall clock.
     now_ms: i64,
     /// The blocking operations during [`MemDisk::serve`].
@@ -298,6 +300,8 @@ impl MemDisk {
     /// Lets the files below `path` grow by only this many bytes in total.
     pub fn limit_free_space(&self, path: impl Into<PathBuf>, bytes: u64) {
         let path = path.into();
+        let allocated = std::mem::take(&mut self.tree().allocations);
+        allocated.keys().for_each(|file| _ = self.tree().files.remove(file));
         let used = self.used(&path);
         self.tree().capacity = Some((path, used + bytes));
     }
@@ -355,7 +359,8 @@ impl MemDisk {
     fn used(&self, below: &Path) -> u64 {
         let tree = self.tree();
         let files = tree.files.iter().filter(|(path, _)| is_within(path, below));
-        files.map(|(_, c)| c.lock().expect("not poisoned").data.len() as u64).sum()
+        let allocated = |path| tree.allocations.get(path).copied().unwrap_or(0);
+        files.map(|(path, c)| c.lock().expect("not poisoned").data.len() as u64 + allocated(path)).sum()
     }
 
     fn check(&self, path: &Path, op: Op) -> io::Result<()> {
@@ -513,6 +518,15 @@ impl Disk for MemDisk {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(MemLock { tree: self.tree.clone(), path: path.to_owned() }))
+    }
+
+    fn allocate(&self, path: &Path, bytes: u64) -> io::Result<()> {
+        // A disk without a limit does not count its bytes.
+        if self.tree().capacity.as_ref().is_some_and(|(below, _)| path.starts_with(below)) {
+            self.open(path, OpenMode::Create)?;
+            self.tree().allocations.insert(path.to_owned(), bytes);
+        }
+        Ok(())
     }
 
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {

@@ -8,7 +8,7 @@ use protocol::wire::Uuid;
 
 use crate::disk::DiskRef;
 use crate::log::StorageError;
-use crate::{Log, LogConfig, StrayLog, partition_dir};
+use crate::{Log, LogConfig, OpenOptions, StrayLog, partition_dir};
 
 /// A log to create for a new replica.
 pub struct NewLog {
@@ -20,6 +20,8 @@ pub struct NewLog {
     pub config: LogConfig,
     /// A stray log of this partition in that directory becomes the replica, if there is one.
     pub adopts: bool,
+    /// The log exists, and is recovered as at a start.
+    pub stored: Option<OpenOptions>,
 }
 
 /// Work that creates logs, for a thread that may block.
@@ -67,6 +69,7 @@ impl NewLogs {
                 Some(Ok(strays)) if let Some((_, stray)) = strays.iter().find(is_ours) => {
                     stray.adopt(&disk, &dir, new.config.clone(), now)
                 }
+                _ if let Some(options) = &new.stored => Log::open(disk.clone(), &dir, new.config.clone(), options),
                 _ => Log::create(disk.clone(), &dir, Some(new.topic_id), new.config.clone(), now),
             };
             (new, log)

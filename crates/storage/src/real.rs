@@ -183,6 +183,10 @@ impl Disk for RealDisk {
         std::fs::metadata(path).ok().map(|metadata| std::os::unix::fs::MetadataExt::dev(&metadata))
     }
 
+    fn allocate(&self, path: &Path, bytes: u64) -> io::Result<()> {
+        platform::allocate(&OpenOptions::new().write(true).create_new(true).open(path)?, bytes)
+    }
+
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
         let stat = rustix::fs::statvfs(path)?;
         // Some FUSE mounts and ramfs report no size.

@@ -14,7 +14,7 @@ use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::segment::{Segment, file_name};
 use crate::writes::Write;
-use crate::{FlushWork, LeaderStart, Log, RemoteState, txn_index};
+use crate::{FlushWork, LeaderStart, Log, RemoteState, free_space, txn_index};
 
 /// An unflushed tail up to this size is copied without an fsync, so that an ordinary failover waits for none.
 const INLINE_BYTES_MAX: u64 = 8 << 20;
@@ -167,9 +167,8 @@ impl Log {
         if self.is_damage_stored() { self.sync_damage() } else { Ok(()) }
     }
 
-    /// After such a failure the files no longer match this value, so even a full disk must take the replica offline.
     pub(crate) fn failed_midway(&self, error: &io::Error) -> StorageError {
-        self.failed(io::Error::new(io::ErrorKind::InvalidData, format!("a truncation did not finish: {error}")))
+        self.failed(free_space::interrupted("a truncation did not finish", error))
     }
 
     /// The segment and position at which a truncation cuts, and the cut itself.

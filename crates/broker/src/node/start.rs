@@ -83,9 +83,14 @@ impl Node {
         now: Now,
     ) -> Result<Node, StartError> {
         let mut rng = fastrand::Rng::with_seed(seed);
+        let plain_disk = disk.clone();
         let backlog = Backlog::new(disk, &[config.log_dirs.clone(), vec![config.metadata_log_dir.clone()]].concat());
         let disk: DiskRef = backlog.clone();
         let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk)?;
+        // The recovery and the first election may need the space of the spare files.
+        for dir in log_dirs.iter().filter(|dir| config.roles.broker && config.log_dirs.contains(&dir.path)) {
+            let _ = storage::free_space::measure(&*plain_disk, &dir.path);
+        }
         let metadata_dir = log_dirs.iter().find(|dir| dir.path == config.metadata_log_dir).expect("it is open");
         let quorum = quorum_config(&config, metadata_dir, &cluster_id, planted.raft);
         let (mut quorum, bootstrap) = open_metadata(quorum, metadata_dir, &config, &disk, rng.u64(..), now)?;

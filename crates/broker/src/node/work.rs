@@ -162,7 +162,12 @@ impl Node {
         }
         // The key stays in the output, because a slow write is reported under its first log.
         let of_quorum = output.logs.iter_mut().filter(|(key, _)| key.topic_id == raft::METADATA_TOPIC_ID);
-        of_quorum.for_each(|(_, result)| self.quorum.on_log_written(std::mem::replace(result, Ok(()))));
+        for result in of_quorum.map(|(_, result)| std::mem::replace(result, Ok(()))) {
+            if let Some(error) = result.as_ref().err().filter(|error| storage::free_space::is_out_of_space(error)) {
+                self.replicas.dirs().notice_full(&format_args!("the metadata log waits for space: {error}"), now);
+            }
+            self.quorum.on_log_written(result);
+        }
         self.first_thread().on_written(id, output, now);
     }
 

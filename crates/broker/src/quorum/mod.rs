@@ -171,8 +171,9 @@ impl MetadataQuorum {
         self.raft.flush_rest()
     }
 
-    /// Drops the waiting fetches of a closed connection.
+    /// Drops the waiting fetches and responses of a closed connection.
     pub fn forget_connection(&mut self, conn: ConnId) {
+        self.answers.retain(|(reply, _)| reply.to.conn() != Some(conn));
         let gone = self.fetches.extract_if(.., |_, reply| reply.to.conn() == Some(conn));
         for (token, _) in gone {
             self.raft.forget_fetch(token);

@@ -62,7 +62,7 @@ impl Replicas {
         if !self.service.is_published() || !replica.partition.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        if !self.dirs.reserve_space(replica.dir(), len) {
+        if !self.dirs.reserve_space(replica.dir(), len) && !self.dirs.may_use_reserve(&replica) {
             let error = format!("{} has no free space", self.dirs[replica.dir()].path.display());
             self.dirs.notice_full(&error, world.now);
             return Err(ErrorCode::KafkaStorageError);

@@ -1,6 +1,7 @@
-//! Followers whose disk fills up.
+//! Disks that fill up, and the remedies that free them.
 
 use protocol::PartitionKey;
+use remote::mem::FaultMode;
 
 use super::*;
 
@@ -231,4 +232,177 @@ fn nothing_is_read_after_a_new_producers_batch_did_not_fit() {
     assert_eq!(reads_on, [true, false]);
     cluster.run(3_000);
     assert_eq!(cluster.close_reasons, Some(vec!["t-0 has no room for a producer's first batch".to_owned()]));
+}
+
+const DISK_BYTES: u64 = 8 << 20;
+const RECORD_BYTES: usize = 100_000;
+const BALLAST: &str = "/ballast";
+const RESTARTS: [&[i32]; 3] = [&[], &[3], &[1, 2, 3]];
+
+/// The metadata logs share these disks with the topic `t`, which has a replica on each node and needs two of three.
+fn small_disks(size: i32, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
+    let format = |disk: &MemDisk| {
+        disk.set_time(1_700_000_000_000);
+        disk.limit_free_space("/", DISK_BYTES);
+    };
+    let mut cluster = Cluster::configured(size, &["/data"], &format, tiered::SETTINGS);
+    cluster.run_until_ready();
+    let common = [("min.insync.replicas", "2"), ("internal.segment.bytes", "1000000")];
+    let topic = cluster.create_topic_with(1, "t", 1, size as i16, &[&common, configs].concat());
+    cluster.run(500);
+    (cluster, topic)
+}
+
+impl Cluster {
+    fn takes_record(&mut self, topic: Uuid) -> bool {
+        let leader = self.leader(topic);
+        leader > 0 && self.produce(leader, topic, &"x".repeat(RECORD_BYTES)).0 == ErrorCode::None
+    }
+
+    fn is_full(&mut self, id: i32) -> bool {
+        self.node(id).expect("it runs").status().broker.is_some_and(|broker| broker.is_full())
+    }
+
+    /// Produces until the leader refuses, and then lets every disk use up its last bytes for clients.
+    fn fill_disks(&mut self, topic: Uuid) {
+        assert!((0..200).take_while(|_| self.takes_record(topic)).count() > 50);
+        for id in self.ids() {
+            let (free, total) = self.members[&id].disk.space(Path::new("/data")).expect("memory");
+            self.members[&id].disk.put(BALLAST, &vec![0; free.saturating_sub(total / 100) as usize]);
+        }
+        self.run(6_000);
+        assert!(self.ids().into_iter().all(|id| self.is_full(id)) && self.partition(topic, 0).isr.len() == 1);
+    }
+
+    /// Another program takes every free byte.
+    fn exhaust_disk(&mut self, id: i32, name: &str) {
+        let disk = &self.members[&id].disk;
+        disk.put(name, &vec![0; disk.space(Path::new("/data")).expect("memory").0 as usize]);
+    }
+
+    fn restart_all(&mut self, ids: &[i32]) {
+        ids.iter().for_each(|id| self.kill(*id));
+        ids.iter().for_each(|id| self.start(*id));
+        self.run(15_000);
+    }
+
+    fn await_writes(&mut self, topic: Uuid) {
+        self.run(15_000);
+        self.run_until("all are in sync", |c| c.partition(topic, 0).isr.len() == c.partition(topic, 0).replicas.len());
+        assert!(self.takes_record(topic) && self.ids().into_iter().all(|id| !self.is_full(id)));
+    }
+}
+
+#[test]
+fn full_disks_upload_their_segments_when_the_store_is_back() {
+    for restarted in RESTARTS {
+        let (mut cluster, topic) = small_disks(3, &[("remote.storage.enable", "true"), ("local.retention.bytes", "1")]);
+        cluster.store.set_fault(FaultMode::Unavailable);
+        cluster.fill_disks(topic);
+        cluster.restart_all(restarted);
+        cluster.store.set_fault(FaultMode::None);
+        cluster.await_writes(topic);
+        assert!((1..=3).all(|id| cluster.local_segments(id).len() <= 2), "after a restart of {restarted:?}");
+    }
+}
+
+#[test]
+fn a_lower_retention_frees_full_disks_with_and_without_a_remote_head() {
+    for (is_tiered, restarted) in ["false", "true"].into_iter().flat_map(|is| RESTARTS.map(|ids| (is, ids))) {
+        let (mut cluster, topic) =
+            small_disks(3, &[("remote.storage.enable", is_tiered), ("local.retention.bytes", "1")]);
+        assert!((0..12).all(|_| cluster.takes_record(topic)));
+        cluster.run(5_000);
+        assert_eq!(cluster.local_segments(3)[0] > 0, is_tiered == "true");
+        cluster.store.set_fault(FaultMode::Unavailable);
+        cluster.fill_disks(topic);
+        cluster.restart_all(restarted);
+        assert_eq!(cluster.alter_config(1, (TOPIC, "t"), "retention.bytes", Some("1")).0, ErrorCode::None);
+        cluster.await_writes(topic);
+    }
+}
+
+#[test]
+fn deleted_records_leave_a_full_follower() {
+    let (mut cluster, topic) = small_disks(3, &[]);
+    cluster.fill_disks(topic);
+    cluster.delete_records(cluster.leader(topic), "t", 40);
+    cluster.await_writes(topic);
+}
+
+#[test]
+fn a_deleted_topic_frees_disks_that_another_program_has_filled_to_the_last_byte() {
+    for (size, restarted) in [(1, &[][..]), (1, &[1]), (3, &[]), (3, &[1, 2, 3])] {
+        let (mut cluster, topic) = small_disks(size, &[]);
+        let kept = cluster.create_topic(1, "kept", 1, size as i16);
+        assert!((0..30).all(|_| cluster.takes_record(topic)));
+        (1..=size).for_each(|id| cluster.exhaust_disk(id, BALLAST));
+        cluster.restart_all(restarted);
+        assert!(!cluster.takes_record(kept));
+        cluster.delete_topic(1, "t");
+        cluster.await_writes(kept);
+        assert!(cluster.members[&1].disk.exists(Path::new("/data/zwirn-spare")), "it is back for the next time");
+    }
+}
+
+#[test]
+fn nodes_whose_metadata_logs_find_no_space_wait_for_it() {
+    for (size, full) in [(1, &[1][..]), (3, &[1]), (3, &[2]), (3, &[3]), (3, &[1, 2, 3])] {
+        let (mut cluster, topic) = small_disks(size, &[]);
+        // The program takes the spare file's space too.
+        for name in [BALLAST, "/more-ballast"] {
+            full.iter().for_each(|id| cluster.exhaust_disk(*id, name));
+            cluster.run(15_000);
+        }
+        if let Some(other) = (1..=size).find(|id| !full.contains(id)) {
+            cluster.create_topic(other, "meanwhile", 1, 1);
+        }
+        full.iter().for_each(|id| cluster.members[id].disk.remove_file(Path::new(BALLAST)).expect("it exists"));
+        cluster.await_writes(topic);
+        cluster.create_topic(full[0], "later", 1, 1);
+    }
+}
+
+#[test]
+fn a_replica_that_finds_no_space_to_continue_behind_remote_storage_comes_back() {
+    let (mut cluster, topic) = tiered::tiered(2, &[]);
+    let mut replicas = cluster.partition(topic, 0).replicas;
+    let new = 6 - replicas[0] - replicas[1];
+    let snapshot = format!("/data/t-0/{:020}.snapshot.tmp", 12);
+    cluster.members[&new].disk.plant(snapshot, Op::Write, std::io::ErrorKind::StorageFull);
+    replicas.push(new);
+    cluster.reassign(replicas[0], replicas);
+    cluster.run_until("it is offline", |c| {
+        c.partition(topic, 0).directory_of(new) == Some(metadata::image::DIRECTORY_LOST)
+    });
+    cluster.run(8_000);
+    cluster.members[&new].disk.heal();
+    cluster.run_until("it is in sync", |c| c.partition(topic, 0).isr.contains(&new));
+    cluster.make_leader(topic, new);
+    assert_eq!(cluster.consume(topic, 0), tiered::numbers(0..14));
+}
+
+#[test]
+fn a_sole_replica_whose_retention_finds_no_space_for_a_rename_comes_back() {
+    let (mut cluster, topic) = small_disks(1, &[]);
+    assert!((0..30).all(|_| cluster.takes_record(topic)));
+    cluster.members[&1].disk.plant(format!("/data/t-0/{:020}.log", 0), Op::Write, std::io::ErrorKind::StorageFull);
+    cluster.alter_config(1, (TOPIC, "t"), "retention.bytes", Some("1"));
+    cluster.run_until("it is offline", |cluster| cluster.leader(topic) < 0);
+    cluster.members[&1].disk.heal();
+    cluster.await_writes(topic);
+    assert_eq!(cluster.local_segments(1), [27]);
+}
+
+#[test]
+fn a_drain_frees_a_full_disk_after_a_restart() {
+    let (mut cluster, topic) = small_disks(3, &[]);
+    assert!((0..30).all(|_| cluster.takes_record(topic)));
+    cluster.exhaust_disk(3, BALLAST);
+    cluster.restart_all(&[3]);
+    assert!(cluster.takes_record(topic) && cluster.is_full(3));
+    cluster.reassign(1, vec![1, 2]);
+    cluster.run(15_000);
+    let paths = format!("{:?}", cluster.members[&3].disk.paths());
+    assert!(!paths.contains("/data/t-0") && !paths.contains("quarantine") && !cluster.is_full(3), "{paths}");
 }

@@ -10,6 +10,7 @@ use super::swap::{Step, Swap};
 use crate::checkpoint::is_full;
 use crate::disk::{Disk, DiskRef, NameFilter, Receipt};
 use crate::disposal::Permit;
+use crate::free_space;
 use crate::log::StorageError;
 use crate::paths::is_within;
 use crate::writes::{SegmentFile, WriteQueue};
@@ -142,7 +143,7 @@ impl Change {
 /// The log already uses the new name, so even a full disk is a failure.
 pub(super) fn rename_error(error: io::Error) -> io::Error {
     match is_full(&error) {
-        true => io::Error::new(io::ErrorKind::InvalidData, format!("the rename failed: {error}")),
+        true => free_space::interrupted("the rename failed", &error),
         false => error,
     }
 }
@@ -157,7 +158,7 @@ struct State {
     /// The failures that the node has yet to hear of: every failed rename, and otherwise only the first.
     failures: VecDeque<io::Error>,
     /// The logs in which a segment could not be replaced, so its file is not the one that the log describes. Nothing is read,
-    /// renamed, replaced or removed there, and the next start finishes or undoes the replacement.
+    /// renamed, replaced or removed there, and the next recovery finishes or undoes the replacement.
     inconsistent_logs: BTreeSet<PathBuf>,
 }
 
@@ -236,6 +237,10 @@ impl Lane {
         state.running.as_deref().into_iter().chain(&state.waiting).any(is_it)
     }
 
+    pub(super) fn allow_recovery(&self, dir: &Path) {
+        self.state().inconsistent_logs.remove(dir);
+    }
+
     /// Returns whether the caller is the one that has to start a worker.
     pub fn claim(&self) -> bool {
         !self.is_claimed.swap(true, Ordering::AcqRel)
@@ -299,14 +304,19 @@ impl Lane {
         state.running = Some(change.clone());
         state.started += 1;
         drop(state);
-        let result = change.execute(&*self.disk);
+        let mut result = change.execute(&*self.disk);
+        // Every deletion begins with a rename, and a new name can need a block.
+        let lacks_space = result.as_ref().is_err_and(free_space::was_caused_by_full_disk);
+        if lacks_space && free_space::release_spare(&*self.disk, &self.root) {
+            result = change.execute(&*self.disk);
+        }
         let failed = |error| io::Error::from(StorageError { path: change.path().to_owned(), error });
         let mut state = self.state();
         state.running = None;
         match (&result, &*change) {
             (Err(error), Change::Rename { from, .. }) => {
                 // The log already uses the new name, so the node must hear of this whichever caller ran the change.
-                state.failures.push_back(failed(io::Error::new(error.kind(), error.to_string())));
+                state.failures.push_back(failed(free_space::copy_error(error)));
                 // The logs in the root are independent of each other.
                 if let Some(dir) = from.parent().filter(|dir| *dir != self.root) {
                     state.drop_changes_after(&change, dir);

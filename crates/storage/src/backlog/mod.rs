@@ -44,6 +44,11 @@ impl Backlog {
         self.lane(change.path()).put(change);
     }
 
+    /// Call this before a closed log is opened again, because a failed rename locks its files.
+    pub fn allow_recovery(&self, dir: &Path) {
+        self.lane(dir).allow_recovery(dir);
+    }
+
     /// Whether any change waits for a worker.
     pub fn has_work(&self) -> bool {
         self.lanes.iter().any(|lane| lane.has_work())

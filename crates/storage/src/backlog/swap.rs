@@ -11,6 +11,7 @@ use super::lane::{Change, Lane, rename_error};
 use crate::checkpoint::{has_too_many_files, is_full};
 use crate::disk::{Disk, FileRef};
 use crate::disposal::Permit;
+use crate::free_space;
 use crate::log::StorageError;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,7 +46,7 @@ struct Progress {
     is_original_renamed: bool,
     /// The original's rename could not be synced for lack of file descriptors.
     needs_sync: bool,
-    failure: Option<String>,
+    failure: Option<io::Error>,
 }
 
 pub struct Swap {
@@ -99,9 +100,9 @@ impl Swap {
     }
 
     pub fn failure(&self) -> Option<io::Error> {
-        let (cause, original) = (self.progress().failure.clone()?, self.original.dir.display());
-        let message = format!("the move from {original}, which has all acknowledged records, has failed: {cause}");
-        Some(io::Error::new(io::ErrorKind::InvalidData, message))
+        let what =
+            format!("the move from {}, which has all acknowledged records, has failed", self.original.dir.display());
+        self.progress().failure.as_ref().map(|cause| free_space::interrupted(&what, cause))
     }
 
     pub(super) fn path(&self, step: Step) -> &Path {
@@ -134,8 +135,9 @@ impl Swap {
             Err(error) => {
                 let error = StorageError { path: self.path(step).to_owned(), error };
                 tracing::error!(original = %self.original.dir.display(), %error, "the move to another log directory has failed, and the original has all acknowledged records");
-                self.progress().failure = Some(error.to_string());
-                lane.note_failure(error.into());
+                let error = io::Error::from(error);
+                self.progress().failure = Some(free_space::copy_error(&error));
+                lane.note_failure(error);
             }
         }
     }

@@ -58,6 +58,16 @@ pub fn drop_cache(file: &File) {
     }
 }
 
+/// Gives the file blocks beyond its end. Other systems do nothing.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, 0, bytes)?;
+    }
+    Ok(())
+}
+
 /// Whether the kernel serves the file's cached pages without asking a server or a process. Other systems are assumed to.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 pub fn is_local(file: &File) -> bool {

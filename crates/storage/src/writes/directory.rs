@@ -9,6 +9,7 @@ use protocol::PartitionKey;
 
 use super::{Status, WriteQueue, lock};
 use crate::backlog::{Backlog, Lane};
+use crate::free_space;
 
 /// The free space is measured again after this many written bytes.
 const MEASURE_BYTES: u64 = 1 << 20;
@@ -135,7 +136,8 @@ impl WriteWork {
         let logs = queues.iter().filter_map(|queue| directory.run(&queue.upgrade()?)).collect();
         let space = (measures || directory.unmeasured_bytes.load(Ordering::Relaxed) >= MEASURE_BYTES).then(|| {
             directory.unmeasured_bytes.store(0, Ordering::Relaxed);
-            directory.lane.disk().space(&directory.path).unwrap_or((u64::MAX, u64::MAX))
+            let (disk, path) = (directory.lane.disk(), &directory.path);
+            if measures { free_space::measure(disk, path) } else { disk.space(path) }.unwrap_or((u64::MAX, u64::MAX))
         });
         WriteOutput { logs, space }
     }

@@ -7,21 +7,16 @@ use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use locks::Mutex;
 use protocol::time::Now;
-use storage::{Disk, LogDir};
+use storage::{Disk, LogDir, free_space, quarantine};
 
 use crate::status::DirStatus;
 
 /// A full disk is logged at most once in this interval, although thousands of appends may fail.
 const FULL_NOTICE_MS: i64 = 10_000;
-/// Client records leave this much free, or 1 % of a small disk. The reserve is for the metadata log, committed offsets
-/// and a restart, without which nothing could be deleted.
-const RESERVE_BYTES: u64 = 64 << 20;
 /// Free space is measured this often, and by the writes themselves after each megabyte.
 const MEASURE_MS: i64 = 1_000;
 /// A directory in which a write has failed counts as full until it has this much more free space.
 const FAILED_WRITE_BYTES: u64 = 1 << 20;
-/// The quarantine leaves this much free, or 4 % of a small disk, so that it yields before producers are refused.
-const QUARANTINE_HEADROOM_BYTES: u64 = 512 << 20;
 
 /// The last measurement of a directory's free space.
 #[derive(Clone, Copy, Default)]
@@ -35,20 +30,16 @@ struct DirSpace {
     device: Option<u64>,
 }
 
-fn reserve(total: u64) -> u64 {
-    RESERVE_BYTES.min(total / 100)
-}
-
 impl DirSpace {
     /// The bytes that the quarantine should give up.
     fn shortfall(&self) -> u64 {
-        (QUARANTINE_HEADROOM_BYTES.min(self.total / 25) + self.refused).saturating_sub(self.free)
+        (quarantine::headroom_bytes(self.total) + self.refused).saturating_sub(self.free)
     }
 
     /// `queued` bytes have been accepted and are not written yet.
     fn update(&mut self, free: u64, total: u64, queued: u64) {
         (self.free, self.total) = (free, total);
-        let reserve = reserve(self.total);
+        let reserve = free_space::reserve_bytes(self.total);
         self.budget = self.free.saturating_sub(reserve + queued);
         if self.free <= reserve {
             self.refused = self.refused.max(1);
@@ -124,6 +115,11 @@ impl DiskSpace {
 
     pub fn is_full(&self, index: usize) -> bool {
         self.of(index).refused > 0
+    }
+
+    pub fn is_exhausted(&self, index: usize) -> bool {
+        let space = self.of(index);
+        free_space::is_exhausted(space.free, space.total)
     }
 
     /// Whether a directory has refused its first append since the last full turn.

@@ -46,7 +46,7 @@ pub(super) struct DirFailure {
     pub why: String,
 }
 
-/// A log that cannot be used until the node restarts.
+/// A log that cannot be used until it is recovered.
 pub(crate) struct OfflineLog {
     /// Index into the node's log directories.
     pub dir: usize,
@@ -57,6 +57,8 @@ pub(crate) struct OfflineLog {
     /// The checkpoints keep these two for the next start.
     pub log_start: Option<Offset>,
     pub recovery_point: Offset,
+    /// The time of the next attempt to open a log that a full disk has closed. Any other log waits for a restart.
+    pub retry_ms: Option<i64>,
 }
 
 /// Invariant: no open replica is in a `failed` directory.
@@ -161,7 +163,12 @@ impl LogDirs {
             is_future: false,
             log_start: Some(original.log_start),
             recovery_point: Offset::ZERO,
+            retry_ms: None,
         })
+    }
+
+    pub fn offline_log_mut(&mut self, name: &LogName) -> Option<&mut OfflineLog> {
+        self.offline_logs.get_mut(name)
     }
 
     pub fn add_offline_log(&mut self, name: LogName, log: OfflineLog) {
@@ -230,6 +237,14 @@ impl LogDirs {
     #[inline]
     pub fn reserve_space(&self, index: usize, len: usize) -> bool {
         self.space.has_space(index, len)
+    }
+
+    /// Whether the replica takes records although its directory is full. No segment leaves for remote storage without them.
+    #[cold]
+    pub(in crate::replicas) fn may_use_reserve(&self, replica: &Replica) -> bool {
+        replica.partition.topic == metadata::REMOTE_METADATA_TOPIC
+            && !self.space.is_exhausted(replica.dir())
+            && !replica.partition.log().has_blocked_writes()
     }
 
     /// DIFFERS: Kafka takes a full log directory offline, or stops if it is the only one, and the disk is still full

@@ -110,7 +110,7 @@ impl FetchReader<'_> {
                 };
                 let read = ReadRequest {
                     offset: Offset(p.fetch_offset),
-                    bytes_max: 0,
+                    bytes_max: p.partition_max_bytes.cast_unsigned(),
                     whole_first: false,
                     isolation: Isolation::LogEnd,
                     leader_epoch: LeaderEpoch(p.current_leader_epoch),
@@ -142,7 +142,11 @@ impl FetchReader<'_> {
             agenda.touch(key);
         }
         if partition.might_expand(id) {
-            self.notices.push(Notice::ReviewIsr(key));
+            // Rule 26: a follower that asks for no records has a full disk, and the controller would refuse it.
+            match read.bytes_max {
+                0 => _ = partition.discard_stale_positions(|other| other == id, world.now),
+                _ => self.notices.push(Notice::ReviewIsr(key)),
+            }
         }
         // A follower that has lost its oldest segments keeps its start, so its start shows what was deleted.
         if partition.log().unconfirmed_offsets().is_some_and(|offsets| offsets.start < log_start) {
@@ -234,7 +238,7 @@ impl FetchReader<'_> {
             (tags, requested_start) = self.tags_for_follower(&replica, entry);
             // A follower that fetched before this broker knew of its leadership does not have to fetch again to be counted.
             if partition.is_position_unknown(id) {
-                let position = read_request(entry, wait.isolation, 0, false);
+                let position = read_request(entry, wait.isolation, entry.bytes_max, false);
                 self.note_fetch(&mut replica, &position, wait.reader, entry.log_start, agenda, world);
             }
         }

@@ -292,6 +292,16 @@ impl Fetchers {
     }
 }
 
+/// A full replica would drop the records. The leader still sends one batch in each response.
+#[cold]
+fn ask_only_for_offsets(request: &mut protocol::messages::FetchRequest<'_>, table: &ReplicaTable) {
+    for topic in &mut request.topics {
+        let topic_id = topic.topic_id;
+        let full = topic.partitions.iter_mut().filter(|of| table.is_full(PartitionKey::new(topic_id, of.partition)));
+        full.for_each(|partition| partition.partition_max_bytes = 0);
+    }
+}
+
 fn send_fetch(
     id: FetcherId,
     fetcher: &mut Fetcher,
@@ -315,7 +325,7 @@ fn send_fetch(
     let mut limits = Limits {
         min_bytes: world.config.replica_fetch_min_bytes,
         max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
-        partition_max_bytes: world.config.replica_fetch_max_bytes,
+        partition_max_bytes: world.config.replica_fetch_max_bytes.max(1),
         response_max_bytes: share.max(world.config.replica_fetch_max_bytes).min(response_bytes),
     };
     if let Some(source) = source {
@@ -358,6 +368,8 @@ fn send_fetch(
     } else if let Some(mut request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
         if let Some(source) = source {
             fetcher.pace_source_request(&mut request, source.interval_ms, world.now);
+        } else if table.has_full() {
+            ask_only_for_offsets(&mut request, table);
         }
         outcomes.push(Outcome::Send(PeerRequest::Fetch { fetcher: id, peer, request: encode(request) }));
     }

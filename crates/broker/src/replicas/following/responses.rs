@@ -28,6 +28,8 @@ const METADATA_BACKOFF_MS: i64 = 20;
 const CONGESTION_BACKOFF_MS: i64 = 50;
 /// A follower that cannot fetch without its leader's log start repeats a failed ListOffsets request after this time.
 const OFFSETS_BACKOFF_MS: i64 = 100;
+/// A follower with a full disk fetches this often. It drops the records, and takes the offsets that let it delete its own.
+const FULL_BACKOFF_MS: i64 = 5_000;
 /// Only an operator can end a denial, and each attempt logs a warning.
 const DENIAL_BACKOFF_MS: i64 = 10_000;
 
@@ -180,7 +182,8 @@ impl ResponseHandler<'_> {
         if let Some(ends) = diverging_epoch(data) {
             return self.on_divergence(partition, asked, ends, world);
         }
-        let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
+        let is_full = self.table.is_full(key);
+        let records = body.narrowed_to(data.records.as_ref().filter(|_| !is_full).map_or(&[][..], |r| r.bytes()));
         if let Err(backoff) = self.reserve_room(&replica, records.len(), world) {
             return backoff;
         }
@@ -220,6 +223,9 @@ impl ResponseHandler<'_> {
         if fed.appended || fed.high_watermark_moved {
             agenda.touch(key);
         }
+        if is_full {
+            return later(FULL_BACKOFF_MS);
+        }
         let chunk = Chunk { offset: asked.offset, end: high_watermark, bytes: records.len() };
         self.on_appended(&mut replica, chunk, &fed, world)
     }
@@ -232,10 +238,13 @@ impl ResponseHandler<'_> {
         world: &World<'_>,
     ) -> Result<(), FetcherOutcome> {
         let later = |ms: i64| Err(FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms });
-        if bytes > 0 && replica.is_congested() {
+        if bytes == 0 {
+            return Ok(());
+        }
+        if replica.is_congested() {
             return later(CONGESTION_BACKOFF_MS);
         }
-        if !self.dirs.reserve_space(replica.dir(), bytes) {
+        if !self.dirs.reserve_space(replica.dir(), bytes) && !self.dirs.may_use_reserve(replica) {
             self.dirs.notice_full(&"there is no free space for the leader's records", world.now);
             return later(world.config.replica_fetch_backoff_ms);
         }

@@ -69,11 +69,12 @@ impl Replicas {
         }
     }
 
-    /// Retries the offline replicas. A log that could not be created on a full disk may fit now.
+    /// Retries the offline replicas. A log that a full disk has refused or closed may fit now.
     pub(in crate::replicas) fn reopen_replicas(&mut self, world: &World<'_>) {
         let keys: Vec<PartitionKey> = self.table.offline().collect();
         if !keys.is_empty() {
             self.new.forget();
+            offline_logs::reopen_logs(&mut self.new, &self.dirs, world);
             self.apply_partitions(keys, world);
             self.make_logs(world);
         }
@@ -411,6 +412,9 @@ impl Replicas {
         let is_wanted = world.image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&local));
         match log {
             _ if !self.dirs.is_online(dir) => {}
+            log if new.stored.is_some() => {
+                offline_logs::on_reopened(&name, log, &mut self.unclaimed, &mut lifecycle_context!(self), world)
+            }
             Ok(mut log) if is_wanted => {
                 self.new.forget_stray(key);
                 self.on_quarantined(log.take_quarantined(), world);

@@ -1,6 +1,6 @@
 //! Log directory failures (KIP-112, KIP-858). The replicas of a failed directory answer KAFKA_STORAGE_ERROR, and the
 //! other directories keep serving. The next heartbeat reports the failure, and the controller updates leaders and ISRs.
-//! The node stops if it loses the metadata log or its last directory. A full directory stays online, and its replicas stop fetching.
+//! The node stops if it loses the metadata log or its last directory. A full directory stays online, and its replicas take no records.
 //!
 //! DIFFERS: a Kafka broker stops if it cannot report a failed log directory to the controller within
 //! `log.dir.failure.timeout.ms`. Zwirn keeps serving from its other directories. A broker that cannot reach the
@@ -99,17 +99,19 @@ impl Replicas {
         }
     }
 
-    /// Rule 26: finds the replicas in full directories. They stop fetching, and the heartbeats ask for them to leave the ISR.
+    /// Rule 26: finds the replicas in full directories. They take no records, and the heartbeats ask for them to leave the ISR.
     fn update_full_replicas(&mut self, world: &World<'_>) {
         let Some(dirs) = self.dirs.review_full_dirs(world.config, &mut self.outcomes) else { return };
         // Any other controller takes a single replica out of the ISR only if it is lost, and leaves the decision to the broker.
         let uses_lost = self.repair.are_reports_ignored() && can_report_lost(world);
         let in_full = self.table.iter().chain(self.table.lent()).filter(|(_, replica)| dirs.contains(&replica.dir()));
+        let in_full: Vec<_> = in_full.map(|(key, replica)| (*key, self.dirs.may_use_reserve(&replica))).collect();
+        let refusing = in_full.iter().filter(|(_, uses_reserve)| !uses_reserve);
         let full: BTreeMap<PartitionKey, bool> =
-            in_full.map(|(key, _)| (*key, uses_lost && is_served_elsewhere(*key, world))).collect();
+            refusing.map(|(key, _)| (*key, uses_lost && is_served_elsewhere(*key, world))).collect();
         // Apache Kafka leaders keep waiting for a recently in-sync replica unless its broker is fenced. A fence is also the only
         // request that such a controller understands before metadata.version 3.7. It must not cost any partition its leader.
-        let needs_fence = full.len() >= self.table.len() || (self.repair.are_reports_ignored() && !uses_lost);
+        let needs_fence = in_full.len() >= self.table.len() || (self.repair.are_reports_ignored() && !uses_lost);
         let wants_fence =
             !full.is_empty() && needs_fence && self.table.keys().all(|key| is_served_elsewhere(*key, world));
         self.outcomes.push(Outcome::WantsFence(wants_fence));
@@ -125,8 +127,10 @@ impl Replicas {
         let mut has_changed = false;
         for key in before.keys().chain(full.keys()).copied().collect::<BTreeSet<_>>() {
             let (old, new) = (before.get(&key).copied(), full.get(&key).copied());
-            if old.is_some() != new.is_some() {
-                has_changed = true;
+            has_changed |= old.is_some() != new.is_some();
+            if old != new {
+                // The leader's session has to learn the replica's new limit of bytes.
+                self.fetchers.remove_everywhere(key);
                 self.fetchers.sync(key, &self.table);
             }
             if old.unwrap_or(false) != new.unwrap_or(false) {
@@ -212,6 +216,7 @@ impl Replicas {
             // Deleted segments may have kept their names.
             log_start: log.start_checkpoint().or(Some(log.log_start_offset()).filter(|start| start.0 > 0)),
             recovery_point: log.recovery_point(),
+            retry_ms: None,
         });
         let cause = log.swap().and_then(Swap::failure).map(|error| StorageError { path: log.dir().to_owned(), error });
         // If this fails, all recorded log ends are discarded.

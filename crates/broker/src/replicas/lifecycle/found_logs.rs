@@ -294,7 +294,8 @@ impl UnclaimedLogs {
                 return Err(error);
             }
             Err(error) => {
-                let log = OfflineLog { dir: index, path, topic_id: None, is_future, log_start, recovery_point };
+                let (topic_id, retry_ms) = (None, None);
+                let log = OfflineLog { dir: index, path, topic_id, is_future, log_start, recovery_point, retry_ms };
                 self.on_records_lost(index, id.clone(), dirs);
                 offline_logs::add_offline_log(id, log, &error, dirs, outcomes);
             }

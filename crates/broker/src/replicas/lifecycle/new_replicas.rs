@@ -1,5 +1,6 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -151,7 +152,6 @@ impl NewReplicas {
         let dir = stray_dir.unwrap_or_else(|| {
             self.choose_dir(futures.take_preferred(topic, key.partition), state, table, dirs, world)
         });
-        self.being_created.insert(name, dir);
         // An adoption, a restore and a recovery leave the partition like this.
         let adopts = state.has_forgotten_leadership() || stray_dir.is_some();
         let parent = dirs[dir].path.clone();
@@ -162,8 +162,17 @@ impl NewReplicas {
             topic_id: key.topic_id,
             config,
             adopts,
+            stored: None,
         };
-        self.wanted.push(new);
+        self.queue(new, dir);
+    }
+
+    /// Does nothing while a worker has a log with that name.
+    pub fn queue(&mut self, new: NewLog, dir: usize) {
+        if let Entry::Vacant(name) = self.being_created.entry((new.topic.clone(), new.partition)) {
+            name.insert(dir);
+            self.wanted.push(new);
+        }
     }
 
     /// Returns the directory of the stray log that becomes the replica. Metadata that has come back counts on an orphaned log, but a

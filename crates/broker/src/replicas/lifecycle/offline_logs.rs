@@ -1,4 +1,5 @@
-//! Single replicas that are offline while their log directory works. Their files stay untouched.
+//! Single replicas that are offline while their log directory works. Their files stay untouched, except that a log which a
+//! full disk has closed is recovered once there is space.
 //!
 //! DIFFERS: Kafka takes the whole log directory offline for a missing or unreadable file, and stops if it is the only
 //! one. Zwirn takes only the affected replica offline and reports it to the controller as lost.
@@ -10,15 +11,20 @@ use metadata::image::{self, DIRECTORY_LOST};
 use protocol::wire::Uuid;
 use protocol::{Offset, PartitionKey};
 use storage::disposal::Deletion;
-use storage::{StorageError, StrayLog};
+use storage::free_space::was_caused_by_full_disk;
+use storage::{Evidence, Log, NewLog, OpenOptions, StorageError, StrayLog};
 
 use super::new_replicas::NewReplicas;
 use super::{LifecycleContext, removal};
 use crate::replicas::dirs::{LogName, OfflineLog};
 use crate::replicas::table::availability::{can_report_lost, is_served_elsewhere};
 use crate::replicas::{LogDirs, Outcome, ReplicaTable, ServiceState, UnclaimedLog, UnclaimedLogs, World, random_uuid};
+use crate::settings;
 
 const REMEDY: &str = "Fix the file and restart this node. If `zwirn why` shows another replica in sync and undamaged, you can move the partition's directory away instead";
+
+/// A recovery reads the unflushed part of the log, so one that still finds no space is repeated only after this time.
+const REOPEN_BACKOFF_MS: i64 = 15_000;
 
 /// Random ids never differ in so few bits, but one wrong character in `partition.metadata` changes up to six.
 fn is_misspelt(found: Uuid, expected: Uuid) -> bool {
@@ -27,13 +33,85 @@ fn is_misspelt(found: Uuid, expected: Uuid) -> bool {
 
 pub(in crate::replicas) fn add_offline_log(
     name: LogName,
-    log: OfflineLog,
+    mut log: OfflineLog,
     error: &StorageError,
     dirs: &mut LogDirs,
     outcomes: &mut Vec<Outcome>,
 ) {
-    report_offline(&name.0, name.1, &format_args!("{error}. {REMEDY}"), outcomes);
+    log.retry_ms = (was_caused_by_full_disk(&error.error) && !log.is_future).then_some(i64::MIN);
+    match log.retry_ms {
+        Some(_) => {
+            tracing::warn!(topic = name.0, partition = name.1, %error, "the replica is offline until its disk has space")
+        }
+        None => report_offline(&name.0, name.1, &format_args!("{error}. {REMEDY}"), outcomes),
+    }
     dirs.add_offline_log(name, log);
+}
+
+/// Queues the recovery of the logs that a full disk has closed. The controller must first know that such a replica is lost, so
+/// that it does not go on in its old role.
+pub(in crate::replicas) fn reopen_logs(new_replicas: &mut NewReplicas, dirs: &LogDirs, world: &World<'_>) {
+    for ((topic, partition), log) in dirs.offline_logs() {
+        let Some(key) = world.image.partition_key(topic, *partition) else { continue };
+        let is_lost = |state: &image::Partition| state.directory_of(world.config.node_id) == Some(DIRECTORY_LOST);
+        if log.retry_ms.is_none_or(|due_ms| world.now.mono_ms < due_ms)
+            || (can_report_lost(world) && !world.image.partition(key.topic_id, key.partition).is_some_and(is_lost))
+            || !dirs.is_online(log.dir)
+            || dirs.space().is_exhausted(log.dir)
+        {
+            continue;
+        }
+        let options = OpenOptions {
+            topic_id: None,
+            evidence: Evidence::Unknown,
+            recovery_point: log.recovery_point,
+            log_start_offset: log.log_start.unwrap_or(Offset::NONE),
+            epochs_checksum: None,
+            now: world.now,
+        };
+        let new = NewLog {
+            parent: dirs[log.dir].path.clone(),
+            topic: topic.clone(),
+            partition: *partition,
+            topic_id: key.topic_id,
+            config: settings::log_config(&settings::topic_config(world.image, world.config, ""), world.config),
+            adopts: false,
+            stored: Some(options),
+        };
+        dirs.backlog().allow_recovery(&log.path);
+        new_replicas.queue(new, log.dir);
+    }
+}
+
+/// A worker has ended a recovery of [`reopen_logs`].
+pub(in crate::replicas) fn on_reopened(
+    name: &LogName,
+    result: Result<Log, StorageError>,
+    unclaimed: &mut UnclaimedLogs,
+    cx: &mut LifecycleContext<'_>,
+    world: &World<'_>,
+) {
+    // The replica may have been removed meanwhile.
+    let Some(offline) = cx.dirs.offline_log_mut(name) else { return };
+    let dir = offline.dir;
+    match result {
+        Err(error) if was_caused_by_full_disk(&error.error) => {
+            offline.retry_ms = Some(world.now.mono_ms + REOPEN_BACKOFF_MS);
+            cx.dirs.notice_full(&error, world.now);
+        }
+        Err(error) => {
+            offline.retry_ms = None;
+            report_offline(&name.0, name.1, &format_args!("{error}. {REMEDY}"), cx.outcomes);
+        }
+        Ok(mut log) => {
+            tracing::info!(topic = name.0, partition = name.1, "the disk has space, and the replica is online again");
+            cx.dirs.take_offline_logs(|other| other == name);
+            cx.ledger.on_quarantined(log.take_quarantined(), cx.dirs, cx.outcomes, world);
+            cx.upkeep.hurry_checkpoints(world.now);
+            let found = UnclaimedLog { log, dir, high_watermark: Offset::ZERO, is_future: false, was_closed: false };
+            unclaimed.add(name.clone(), found);
+        }
+    }
 }
 
 fn report_offline(topic: &str, partition: i32, error: &dyn fmt::Display, outcomes: &mut Vec<Outcome>) {

@@ -6,7 +6,7 @@
 //! | `Online` | served | yes | yes | its own |
 //! | `Moving` | served | yes | yes | the target |
 //! | `Refilling` | served | yes | no | LOST |
-//! | `Full` | only reads | no | yes | see [`Assignment`] |
+//! | `Full` | only reads | only offsets | yes | see [`Assignment`] |
 //! | `Truncating` | NOT_LEADER_OR_FOLLOWER | no | no | unchanged |
 //! | `Offline` | KAFKA_STORAGE_ERROR | no | no | LOST, or the failed directory |
 //! | `Absent` | NOT_LEADER_OR_FOLLOWER | no | no | none |
@@ -52,10 +52,6 @@ pub(in crate::replicas) enum Assignment {
 }
 
 impl Availability {
-    pub fn may_fetch(self) -> bool {
-        matches!(self, Self::Online | Self::Moving(_) | Self::Refilling)
-    }
-
     /// Returns the error for a move to another log directory, if the state rules one out.
     pub fn move_error(self) -> Option<ErrorCode> {
         match self {
@@ -164,8 +160,21 @@ impl ReplicaTable {
         if self.is_offline(key) { ErrorCode::KafkaStorageError } else { ErrorCode::NotLeaderOrFollower }
     }
 
+    /// A controller that ignores replica reports would let a full follower that fetches rejoin the ISR. A mirror's leader
+    /// learns nothing from its source without records.
     pub fn may_fetch(&self, key: PartitionKey) -> bool {
-        self.availability(key).may_fetch()
+        let is_lost = self.restrictions.full.get(&key);
+        self.partition(key).is_some_and(|partition| is_lost.is_none_or(|is_lost| !is_lost && !partition.is_leader()))
+    }
+
+    #[inline]
+    pub fn is_full(&self, key: PartitionKey) -> bool {
+        self.restrictions.full.contains_key(&key)
+    }
+
+    #[inline]
+    pub fn has_full(&self) -> bool {
+        !self.restrictions.full.is_empty()
     }
 
     pub fn directory_to_report(&self, key: PartitionKey, dirs: &LogDirs) -> Option<Uuid> {

@@ -9,7 +9,6 @@ use super::cleaner::Cleaner;
 use super::expiry_clock::ExpiryClock;
 use crate::replicas::fetch::cold_reads::{ColdReads, Continuation};
 use crate::replicas::periodic::Periodic;
-use crate::replicas::table::availability::Availability;
 use crate::replicas::{Outcome, ReplicaTable, World};
 
 pub(in crate::replicas) struct RetentionSchedule {
@@ -52,7 +51,7 @@ impl RetentionSchedule {
         clock: &ExpiryClock,
         now: Now,
     ) -> Result<bool, StorageError> {
-        let is_full = matches!(table.availability(key), Availability::Full(_));
+        let is_full = table.is_full(key);
         let Some(replica) = table.get_mut(key) else { return Ok(false) };
         // The cleaner is using the files. The next check covers this log.
         if replica.partition.log().is_being_cleaned() {
@@ -60,7 +59,7 @@ impl RetentionSchedule {
         }
         let has_backlog = cleaner.has_backlog(replica, clock, now);
         let partition = &mut replica.partition;
-        // A full follower does not fetch, so its high watermark would never reach the end of its last segment.
+        // A full follower takes no records, so it may keep the high watermark from reaching the end of its last segment.
         let is_stuck = is_full && !partition.is_leader();
         let end = if is_stuck { partition.log().written_end() } else { partition.high_watermark() };
         let apply = if has_backlog { Log::apply_time_retention } else { Log::apply_retention };
