@@ -18,10 +18,10 @@ use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
 use crate::scrub::listed_epoch;
-use crate::search_buffers::find_record_in;
 use crate::segment::Segment;
 use crate::times::TimeSearch;
 use crate::txn_index::AbortedTxn;
+use crate::unpacking::find_record_in;
 use crate::{EpochEntry, Log, times};
 
 /// A range up to this size is copied into the response, which is cheaper than a system call of its own.

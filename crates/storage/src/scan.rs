@@ -12,6 +12,7 @@ use protocol::records::{Batch, BatchChecksum, BatchHeader, HEADER_LEN, LOG_OVERH
 use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::FileRef;
+use crate::unpacking::with_records;
 
 pub(crate) use resync::Step;
 
@@ -286,8 +287,9 @@ impl Scanner {
         let mut bytes = self.bytes_at(from, (inner - from) as usize)?.to_vec();
         let length = (bytes.len() - LOG_OVERHEAD) as i32;
         bytes[8..LOG_OVERHEAD].copy_from_slice(&length.to_be_bytes());
-        let has_records =
-            |batch: Batch<'_>| batch.records(&mut Scratch::default()).is_ok_and(|mut all| all.all(|it| it.is_ok()));
+        let has_records = |batch: Batch<'_>| {
+            with_records(&batch, &mut Scratch::default(), |mut all| all.all(|it| it.is_ok())) == Ok(true)
+        };
         Ok(!Batch::parse(&bytes).is_ok_and(|batch| batch.verify_crc().is_ok() && has_records(batch)))
     }
 

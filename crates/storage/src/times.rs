@@ -10,8 +10,8 @@ use protocol::records::BatchHeader;
 use crate::index::Stamp;
 use crate::log::TimestampOffset;
 use crate::scan::Step;
-use crate::search_buffers::find_record;
 use crate::segment::Segment;
+use crate::unpacking::find_record;
 
 /// The result of a search by timestamp.
 pub enum TimeSearch {

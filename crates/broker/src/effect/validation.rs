@@ -6,14 +6,14 @@ use std::ops::Range;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{
-    BatchHeader, BatchSummary, Preparation, Recompression, Rules, Scratch, ValidationError, begin_preparation,
-    finish_preparation,
+    BatchHeader, BatchSummary, DECOMPRESSED_BYTES_MAX, Preparation, Recompression, Rules, Scratch, ValidationError,
+    begin_preparation, finish_preparation,
 };
 use storage::{OwnedPayload, Payload};
 
 /// A step ends after the batch with which it has done this much work, so that other requests get their turn.
 const STEP_BYTES: usize = 8 << 20;
-/// A batch that needs more work than this is large. It can take a second and 400 MiB, so only one worker handles such batches.
+/// A batch that needs more work than this is large. It can take a second and 100 MiB, so only one worker handles such batches.
 const LARGE_BYTES: usize = 32 << 20;
 
 /// The result of [`prepare`](protocol::records::prepare).
@@ -52,6 +52,8 @@ pub struct BatchValidation {
     full_allowance: usize,
     /// The bytes of the batches that the steps have rewritten.
     pub(crate) rewritten_bytes: usize,
+    /// A step does not pause the compression of a large batch that holds more than this, because other threads unpack theirs meanwhile.
+    pub(crate) paused_bytes_max: usize,
 }
 
 impl BatchValidation {
@@ -73,6 +75,7 @@ impl BatchValidation {
             allowance,
             full_allowance: allowance,
             rewritten_bytes: 0,
+            paused_bytes_max: usize::MAX,
         }
     }
 
@@ -119,7 +122,8 @@ impl BatchValidation {
     /// Makes some progress, and continues while `has_time` returns true. Only a clock can tell how slowly data compresses.
     pub fn step(&mut self, has_time: impl Fn() -> bool) {
         self.has_begun = true;
-        let mut scratch = Scratch::default();
+        let _turn = self.is_large.then(storage::large_batch_turn);
+        let mut scratch = Scratch::with_room_for(if self.is_large { DECOMPRESSED_BYTES_MAX } else { LARGE_BYTES });
         let mut work_left = if self.is_compressing() { 0 } else { STEP_BYTES };
         loop {
             if let Some((key, mut recompression)) = self.current.take() {
@@ -134,7 +138,8 @@ impl BatchValidation {
             } else {
                 return;
             }
-            if !has_time() {
+            let held = self.current.as_ref().map_or(0, |(_, work)| work.memory());
+            if !has_time() && (!self.is_large || held <= self.paused_bytes_max) {
                 return;
             }
         }

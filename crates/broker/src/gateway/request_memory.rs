@@ -99,11 +99,12 @@ mod tests {
             [0, 1u64 << 36].map(|bytes| Memory::new(&config(&format!("zwirn.memory.max.bytes={bytes}"))));
         let [heavy, second, third] = [1, 2, 3].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
         let memory = RequestMemory::default();
-        memory.charge((ConnId(1), Slot::FIRST), heavy, 128 << 20, true);
+        memory.charge((ConnId(1), Slot::FIRST), heavy, 120 << 20, true);
         memory.charge((ConnId(3), Slot::FIRST), second, 100 << 10, true);
         assert!(memory.allows(second, 100 << 20, &small) && !memory.allows(heavy, 1 << 20, &small));
-        memory.charge((ConnId(2), Slot::FIRST), second, 100 << 20, true);
+        memory.charge((ConnId(2), Slot::FIRST), second, 70 << 20, true);
         assert!(!memory.allows(third, 100 << 20, &small) && memory.allows(third, 1 << 20, &small));
+        memory.charge((ConnId(4), Slot::FIRST), heavy, 8 << 20, true);
         assert!(!memory.allows(heavy, 1 << 20, &large), "a large budget gives one client no more");
     }
 }

@@ -158,6 +158,7 @@ impl Node {
             if work.rewritten_bytes > buffer.min(64 << 20) {
                 work.allowance = 0;
             }
+            work.paused_bytes_max = self.memory.budget().total() / 4;
             self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);
         }
     }

@@ -113,7 +113,6 @@ impl Replicas {
             );
             self.handle_failures(failures, world);
             self.reads.count_indexes(&self.table);
-            storage::free_search_buffers();
             self.reopen_replicas(world);
         }
         if self.upkeep.is_retention_due(world.now) {

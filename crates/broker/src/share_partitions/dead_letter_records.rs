@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use coordinator::share_partition::{FailureCause, OffsetRange};
 use protocol::Offset;
-use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, Scratch};
+use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, RecordIter, Scratch};
 
 use crate::effect::EncodedDeadLetters;
 
@@ -71,7 +71,7 @@ pub(super) fn encode(
             encoder.add_without_content(OffsetRange::new(Offset::ZERO, *end)).map(|()| *end)
         }
     };
-    let (count, decoded_bytes) = (encoder.batch.count(), encoder.decoded_bytes.max(scratch.unpacked_bytes()));
+    let (count, decoded_bytes) = (encoder.batch.count(), encoder.decoded_bytes);
     EncodedDeadLetters { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end, decoded_bytes }
 }
 
@@ -104,19 +104,22 @@ impl Encoder<'_> {
         Ok(end)
     }
 
-    fn add_batch(&mut self, batch: &Batch<'_>, mut offsets: OffsetRange, scratch: &mut Scratch) -> Result<(), Offset> {
+    fn add_batch(&mut self, batch: &Batch<'_>, offsets: OffsetRange, scratch: &mut Scratch) -> Result<(), Offset> {
         let has_no_gaps = !batch.header.is_old() && i64::from(batch.header.records_count) == offsets.len();
         if has_no_gaps && !self.format.copies {
             return self.add_without_content(offsets);
         }
-        let Ok(records) = batch.records(scratch) else { return self.add_without_content(offsets) };
+        storage::with_records(batch, scratch, |records| self.add_records(records, offsets))
+            .unwrap_or_else(|_| self.add_without_content(offsets))
+    }
+
+    fn add_records(&mut self, records: RecordIter<'_>, mut offsets: OffsetRange) -> Result<(), Offset> {
+        // The whole batch was unpacked, even if the first dead letter does not fit.
+        self.decoded_bytes += records.clone().map_while(Result::ok).map(|record| record.size()).sum::<usize>();
         for record in records {
             let Ok(record) = record else { return self.add_without_content(offsets) };
             offsets.start = record.offset.saturating_add(1);
             let content = [record.key, record.value];
-            let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
-            self.decoded_bytes +=
-                content.into_iter().chain(headers).map(|part| 1 + part.map_or(0, <[u8]>::len)).sum::<usize>();
             if let Some(letter) = within(self.letters, OffsetRange::new(record.offset, offsets.start)).next() {
                 self.add(record.offset, &letter, content.map(|part| part.filter(|_| self.format.copies)))?;
             }

@@ -11,7 +11,7 @@ use protocol::records::Compression;
 
 use super::*;
 
-/// One node with the smallest budget, which gives requests and responses 32 MiB each, and groups 64 MiB.
+/// One node with the smallest budget, which gives requests 128 MiB and state 192 MiB.
 pub(super) fn small_node() -> (Cluster, Uuid) {
     let more = "zwirn.memory.max.bytes=0\noffsets.topic.replication.factor=1\noffset.metadata.max.bytes=32000\n";
     let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
@@ -174,7 +174,7 @@ fn a_long_response_is_built_between_other_requests_up_to_its_limit() {
     assert!(results[..999].iter().all(|(code, _)| *code == ErrorCode::None));
     assert_eq!((results.len(), results[999].0), (1_000, ErrorCode::InvalidTopicException));
     let results = cluster.describe_topics(&vec!["t"; 20_000]);
-    assert!(results[0].0 == ErrorCode::InvalidRequest && results[0].1.contains("32 MiB"), "{:?}", results[0]);
+    assert!(results[0].0 == ErrorCode::InvalidRequest && results[0].1.contains("64 MiB"), "{:?}", results[0]);
 }
 
 #[test]
@@ -289,13 +289,12 @@ fn long_names_in_heartbeats_count_as_growth() {
 fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
     let (mut cluster, topic) = small_node();
     let mut connections = Vec::new();
-    for _ in 0..8 {
+    for _ in 0..24 {
         connections.push(cluster.reconnect_from(1));
         cluster.send(1, ApiKey::Fetch, 17, &wide_fetch(topic));
     }
     cluster.settle();
-    let each = cluster.memory_of("requests") / 4;
-    assert!((5_500_000..6_000_000).contains(&each), "four of them are admitted");
+    assert!((115 << 20..121 << 20).contains(&cluster.memory_of("requests")), "the client gets 16/17 of the ledger");
     assert!(
         matches!(&cluster.limited_clients()[..], [(host, why), ..] if host == "10.0.0.1" && why.contains("waiting"))
     );
@@ -310,12 +309,13 @@ fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
 #[test]
 fn fetch_sessions_count_for_their_client_and_idle_ones_make_room() {
     let (mut cluster, topic) = small_node();
-    // Each session takes 300 KB of the 8 MiB.
+    // Each session takes 300 KB, and state is dropped from 168 MiB on.
+    cluster.node(1).unwrap().memory().set(broker::Use::Other, 160 << 20);
     let fill = |cluster: &mut Cluster, host, count| {
         cluster.reconnect_from(host);
         (0..count).filter(|_| cluster.fetch_in_session((0, 0), topic, 0..1_000).1 != 0).count()
     };
-    assert_eq!([fill(&mut cluster, 1, 25), fill(&mut cluster, 2, 6)], [22, 4]);
+    assert_eq!([fill(&mut cluster, 1, 35), fill(&mut cluster, 2, 10)], [28, 6]);
     cluster.run(121_000);
     assert_eq!(fill(&mut cluster, 3, 10), 10);
 }
@@ -617,11 +617,11 @@ fn without_a_controller_a_client_has_a_share_of_the_forwarded_requests_until_it_
         cluster.reconnect_from(host);
         cluster.send(1, ApiKey::CreateTopics, 7, &creating(&format!("{host:0>32000}")))
     };
-    let heavy: Vec<ConnId> = (0..450).map(|_| create(&mut cluster, 1)).collect();
+    let heavy: Vec<ConnId> = (0..530).map(|_| create(&mut cluster, 1)).collect();
     let other = create(&mut cluster, 2);
     cluster.run(100);
-    assert!(!cluster.has_answer(heavy[400]) && !cluster.has_answer(other));
-    assert_eq!(creation_result(&cluster.answers[&heavy[449]][0]), ErrorCode::RequestTimedOut);
+    assert!(!cluster.has_answer(heavy[470]) && !cluster.has_answer(other));
+    assert_eq!(creation_result(&cluster.answers[&heavy[529]][0]), ErrorCode::RequestTimedOut);
     let now = cluster.now;
     heavy.into_iter().for_each(|conn| cluster.node(1).unwrap().closed(conn, now));
     cluster.run(100);
@@ -656,7 +656,7 @@ fn a_client_that_fills_the_queue_of_a_starting_broker_disconnects_only_itself() 
         cluster.run(10);
         cluster.close_reasons.replace(Vec::new()).unwrap().len()
     };
-    assert_eq!([closed(1, 200), closed(2, 10)], [61, 0]);
+    assert_eq!([closed(1, 200), closed(2, 9)], [36, 0]);
 }
 
 #[test]

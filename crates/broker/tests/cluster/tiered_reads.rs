@@ -152,7 +152,7 @@ fn records_are_not_loaded_for_a_client_that_has_used_up_the_memory_for_responses
     let memory = cluster.node(leader).expect("runs").memory().clone();
     for topic in [remote, local] {
         let waits = [2, 1].map(|host| {
-            let (unread, conn) = (unread_responses(&mut cluster, leader, host, 40), cluster.connect(leader, 0));
+            let (unread, conn) = (unread_responses(&mut cluster, leader, host, 50), cluster.connect(leader, 0));
             let frame = encode_request(ApiKey::Fetch, 17, 0, None, &fetch_request(topic, 0)).expect("encodes");
             cluster.send_frame(leader, conn, frame[4..].to_vec());
             cluster.run(2_000);
@@ -176,7 +176,7 @@ fn a_fetch_that_holds_records_is_answered_when_its_other_reads_lack_memory() {
     let local = cluster.create_topic_on(&[leader], "local");
     cluster.produce_somewhere(PartitionKey::new(local, 0), &"x".repeat(50_000));
     cluster.run(30_000);
-    let _unread = unread_responses(&mut cluster, leader, 1, 40);
+    let _unread = unread_responses(&mut cluster, leader, 1, 50);
     let mut both = fetch_request(local, 0);
     both.topics.extend(fetch_request(remote, 0).topics);
     let begun_ms = cluster.now.mono_ms;
@@ -191,12 +191,12 @@ fn a_share_consumer_acquires_no_remote_records_while_its_client_has_used_up_the_
     (0..3).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &"x".repeat(50_000)));
     cluster.await_local_start(topic, 2);
     let (leader, mut consumer) = (cluster.leader(topic), cluster.share_consumer("a", topic));
-    let unread = unread_responses(&mut cluster, leader, 1, 40);
+    let unread = unread_responses(&mut cluster, leader, 1, 50);
     assert!((0..3).all(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches.is_empty()));
     drop(unread);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
-    // The next read takes its turn among twenty other clients, and its records then wait for none of them.
-    let crowd = |cluster: &mut Cluster| Vec::from_iter((2..22).map(|host| unread_responses(cluster, leader, host, 2)));
+    // The next read takes its turn among 24 other clients, and its records then wait for none of them.
+    let crowd = |cluster: &mut Cluster| Vec::from_iter((2..26).map(|host| unread_responses(cluster, leader, host, 2)));
     let unread = crowd(&mut cluster);
     assert!(cluster.share_fetch(&mut consumer, 1, &[]).batches.is_empty());
     drop(unread);
@@ -214,7 +214,7 @@ fn a_second_copy_of_a_remote_batch_for_a_share_group_waits_for_memory() {
     cluster.await_local_start(topic, 1);
     let (leader, mut consumer) = (cluster.leader(topic), cluster.share_consumer("a", topic));
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
-    let unread = Vec::from_iter((2..22).map(|host| unread_responses(&mut cluster, leader, host, 2)));
+    let unread = Vec::from_iter((2..26).map(|host| unread_responses(&mut cluster, leader, host, 2)));
     assert!(cluster.share_fetch(&mut consumer, 1, &[(0, 0, share_fetch::RELEASE)]).batches.is_empty());
     drop(unread);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).batches, [0]);
@@ -226,16 +226,16 @@ fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {
     let settings = format!("{SETTINGS}zwirn.memory.max.bytes=268435456\n");
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, &settings);
     cluster.run_until_ready();
-    let configs = [TIERED[0], ("internal.segment.bytes", "2300000"), TIERED[2], ("max.message.bytes", "2300000")];
+    let configs = [TIERED[0], ("internal.segment.bytes", "3000000"), TIERED[2], ("max.message.bytes", "3000000")];
     let topic = cluster.create_topic_with(1, "t", 1, 1, &configs);
-    for bytes in [200_000, 2_200_000, 2_200_000] {
+    for bytes in [200_000, 2_900_000, 2_900_000] {
         cluster.produce_somewhere(PartitionKey::new(topic, 0), &"x".repeat(bytes));
     }
     cluster.await_local_start(topic, 2);
     cluster.set("max.message.bytes", "1000");
     let leader = cluster.leader(topic);
     let memory = cluster.node(leader).expect("runs").memory().clone();
-    let unread = [2, 3, 4].map(|host| unread_responses(&mut cluster, leader, host, 40));
+    let unread = [2, 3, 4].map(|host| unread_responses(&mut cluster, leader, host, 50));
     assert!(cluster.ask(leader, ApiKey::Fetch, 17, &fetch_request(topic, 0)).len() > 200_000);
     let (conn, frame) =
         (cluster.connect(leader, 0), encode_request(ApiKey::Fetch, 17, 0, None, &fetch_request(topic, 1)));
@@ -244,5 +244,5 @@ fn a_large_remote_batch_waits_while_a_few_clients_hold_huge_responses() {
     assert!(cluster.answers.get(&conn).is_none_or(|answers| answers.is_empty()));
     drop(unread);
     cluster.run(50);
-    assert!(cluster.answers[&conn][0].len() > 2_200_000 && memory.responses().total() == 0);
+    assert!(cluster.answers[&conn][0].len() > 2_900_000 && memory.responses().total() == 0);
 }

@@ -95,7 +95,7 @@ fn a_large_list_of_transactions_is_refused_while_its_client_has_used_up_the_memo
     cluster.run_until_ready();
     (0..40).for_each(|number| _ = cluster.init(format!("{number:030000}").leak(), 60_000));
     let listed = [2, 1].map(|host| {
-        let _unread = crate::tiered_reads::unread_responses(&mut cluster, 1, host, 40);
+        let _unread = crate::tiered_reads::unread_responses(&mut cluster, 1, host, 50);
         let bytes = cluster.ask(1, ApiKey::ListTransactions, 1, &ListTransactionsRequest::default());
         let (_, response) = decode_response::<ListTransactionsRequest<'_>>(&bytes, 1).expect("decodes");
         (ErrorCode::from_i16(response.error_code), response.transaction_states.len())

@@ -79,12 +79,6 @@ impl BatchBuilder {
         }
     }
 
-    /// `tail` is the record's encoded key, value and headers.
-    pub(super) fn append_encoded(&mut self, timestamp: i64, tail: &[u8]) {
-        self.begin_record(timestamp, tail.len());
-        self.batch.raw(tail);
-    }
-
     fn begin_record(&mut self, timestamp: i64, tail_len: usize) {
         if self.count == 0 {
             self.base_timestamp = timestamp;
@@ -92,10 +86,7 @@ impl BatchBuilder {
         self.max_timestamp = self.max_timestamp.max(timestamp);
         // Producers may send any timestamp, so the delta wraps. Readers wrap in the same way.
         let delta = timestamp.wrapping_sub(self.base_timestamp);
-        self.batch.varint((1 + varint_len(delta) + varint_len(self.count.into()) + tail_len) as i32);
-        self.batch.i8(0);
-        self.batch.varlong(delta);
-        self.batch.varint(self.count);
+        write_record_start(&mut self.batch, delta, self.count, tail_len);
         self.count += 1;
     }
 
@@ -131,6 +122,14 @@ impl BatchBuilder {
         };
         (header, self.batch.finish_inline().expect("plain bytes fit"))
     }
+}
+
+/// Writes the fields of a record that precede its key. `tail_len` is the length of the rest.
+pub(super) fn write_record_start(out: &mut Writer, timestamp_delta: i64, offset_delta: i32, tail_len: usize) {
+    out.varint((1 + varint_len(timestamp_delta) + varint_len(offset_delta.into()) + tail_len) as i32);
+    out.i8(0);
+    out.varlong(timestamp_delta);
+    out.varint(offset_delta);
 }
 
 /// Writes the header, with the length and the checksum, into the room at the start of `out`.

@@ -70,9 +70,10 @@ impl Default for Scratch {
 }
 
 impl Scratch {
-    /// Returns one that reuses its buffer whatever its size. The owner frees the memory by dropping it.
-    pub fn for_large_batches() -> Scratch {
-        Scratch { keeps_large_buffer: true, ..Scratch::default() }
+    /// Returns one whose buffer never moves for batches up to this size. The buffer is only address space until a batch fills it, while one
+    /// that grows leaves its smaller predecessors to the allocator for a while. The owner frees the memory by dropping it.
+    pub fn with_room_for(bytes: usize) -> Scratch {
+        Scratch { buf: Vec::with_capacity(bytes + 1), keeps_large_buffer: true, ..Scratch::default() }
     }
 
     /// Limits the work on the produced batches that follow. A batch that needs more fails, and leaves an allowance of 0.
@@ -84,9 +85,9 @@ impl Scratch {
         self.allowance
     }
 
-    /// The size of the batch that was decompressed last.
-    pub fn unpacked_bytes(&self) -> usize {
-        self.buf.len()
+    /// Returns the batch that was decompressed last, without a second copy of a large one.
+    pub(super) fn take_unpacked(&mut self) -> Vec<u8> {
+        if self.buf.len() > SCRATCH_KEPT_MAX { std::mem::take(&mut self.buf) } else { self.buf.clone() }
     }
 
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), RecordError> {

@@ -3,7 +3,8 @@
 use super::builder::seal;
 use super::compression::CODEC_SETUP_BYTES;
 use super::encoder::{CostFactors, Encoder};
-use super::{Batch, BatchBuilder, BatchHeader, BatchSpec, Compression, HEADER_LEN, RecordError, RecordIter, Scratch};
+use super::header::COMPRESSION_MASK;
+use super::{Batch, BatchHeader, Compression, HEADER_LEN, RecordError, Scratch};
 
 /// One piece is a whole number of lz4's and snappy's blocks.
 const PIECE_BYTES: usize = 64 << 10;
@@ -12,7 +13,7 @@ const ZSTD_TABLES: (usize, usize) = (16, 128 << 20);
 
 pub struct Recompression {
     header: BatchHeader,
-    /// Room for a header, and then the uncompressed records.
+    /// The uncompressed records.
     plain: Vec<u8>,
     /// The encoder has the bytes before this one.
     position: usize,
@@ -24,37 +25,27 @@ pub struct Recompression {
 }
 
 impl Recompression {
-    /// The new batch keeps the producer fields and offsets, and may have `bytes_max`. `level` must be valid for the codec.
+    /// The new batch keeps the records and the rest of the header, and may have `bytes_max`. `level` must be valid for the codec.
     pub(super) fn new(
         batch: &Batch<'_>,
         (compression, level): (Compression, Option<i32>),
         bytes_max: usize,
         scratch: &mut Scratch,
     ) -> Result<Recompression, RecordError> {
-        let header = batch.header;
-        let mut builder = BatchBuilder::new(BatchSpec {
-            base_offset: header.base_offset,
-            partition_leader_epoch: header.partition_leader_epoch,
-            compression,
-            level,
-            producer_id: header.producer_id,
-            producer_epoch: header.producer_epoch,
-            base_sequence: header.base_sequence,
-            transactional: header.is_transactional(),
-            control: false,
-        });
-        for record in RecordIter::new(header, batch.produced_bytes(scratch)?) {
-            let record = record?;
-            builder.append_encoded(record.timestamp, &record.tail());
-        }
-        let (work, factors) = (builder.size() + CODEC_SETUP_BYTES, CostFactors::of(compression, level));
+        let mut header = batch.header;
+        let records = batch.produced_bytes(scratch)?;
+        let (work, factors) = (HEADER_LEN + records.len() + CODEC_SETUP_BYTES, CostFactors::of(compression, level));
         scratch.spend(work * factors.usual)?;
-        let (header, plain) = builder.into_plain();
-        let encoder = Encoder::new(compression, level, plain.len() - HEADER_LEN, vec![0; HEADER_LEN]);
+        let plain = match header.compression()? {
+            Compression::None => batch.bytes[HEADER_LEN..].to_vec(),
+            _ => scratch.take_unpacked(),
+        };
+        header.attributes = header.attributes & !COMPRESSION_MASK | compression as i16;
+        let encoder = Encoder::new(compression, level, plain.len(), vec![0; HEADER_LEN]);
         let has_tables = compression == Compression::Zstd && level > Some(zstd::DEFAULT_COMPRESSION_LEVEL);
         Ok(Recompression {
             header,
-            position: HEADER_LEN,
+            position: 0,
             encoder: encoder.expect("writing to memory"),
             encoder_bytes: if has_tables { (plain.len() * ZSTD_TABLES.0).min(ZSTD_TABLES.1) } else { 0 },
             plain,

@@ -1,10 +1,16 @@
 //! Rewrites a batch for log compaction, like `MemoryRecords.filterTo`. The remaining records keep their offsets,
 //! timestamps and producer fields.
 
+use super::builder::write_record_start;
+use super::compression::broken;
+use super::encoder::Encoder;
 use super::header::{ATTRIBUTES_AT, COMPRESSION_MASK, DELETE_HORIZON, MAGIC};
 use super::record::Record;
-use super::{BatchHeader, CRC_AT, HEADER_LEN, LOG_OVERHEAD, RecordError, TimestampType, crc32c, encoder};
+use super::{BatchHeader, CRC_AT, HEADER_LEN, LOG_OVERHEAD, RecordError, TimestampType, crc32c};
 use crate::wire::Writer;
+
+/// The encoder gets the records in pieces of this size, so that a large batch is not in memory twice.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// Appends a batch with the `records` for which `keep` is true, and returns its header.
 ///
@@ -17,7 +23,11 @@ pub fn retain<'a>(
     delete_horizon_ms: Option<i64>,
     out: &mut Vec<u8>,
 ) -> Result<BatchHeader, RecordError> {
-    let mut body = Writer::new();
+    let mut encoder = Encoder::new(header.compression()?, None, 0, Vec::new()).map_err(broken)?;
+    let mut piece = Writer::new();
+    let write = |encoder: &mut Encoder, piece: Writer| {
+        encoder.write(&piece.finish_inline().expect("a piece fits")).map_err(broken)
+    };
     let mut base_timestamp = delete_horizon_ms;
     // A batch keeps its offset range. Messages of the old formats have none.
     let mut base_offset = (!header.is_old()).then_some(header.base_offset);
@@ -36,18 +46,18 @@ pub fn retain<'a>(
         last_offset_delta = offset_delta;
         max_timestamp = max_timestamp.max(record.timestamp);
         count += 1;
-        let mut start = Writer::new();
-        start.i8(0);
-        start.varlong(record.timestamp.wrapping_sub(base));
-        start.varint(offset_delta);
-        let start = start.finish_inline().expect("a few bytes fit");
         let tail = record.tail();
-        body.varint((start.len() + tail.len()) as i32);
-        body.raw(&start);
-        body.raw(&tail);
+        write_record_start(&mut piece, record.timestamp.wrapping_sub(base), offset_delta, tail.len());
+        if piece.len() + tail.len() <= PIECE_BYTES {
+            piece.raw(&tail);
+        } else {
+            write(&mut encoder, std::mem::replace(&mut piece, Writer::new()))?;
+            encoder.write(&tail).map_err(broken)?;
+        }
     }
     assert!(count > 0, "the caller keeps at least one record");
-    let body = body.finish_inline().expect("no larger than the batch was");
+    write(&mut encoder, piece)?;
+    let body = encoder.finish().map_err(broken)?;
     let horizon_bit = if delete_horizon_ms.is_some() { DELETE_HORIZON } else { 0 };
     let kept = BatchHeader {
         magic: MAGIC,
@@ -62,7 +72,7 @@ pub fn retain<'a>(
         records_count: count,
         ..*header
     };
-    finish(kept, &body, out)
+    Ok(finish(kept, &body, out))
 }
 
 /// Appends a batch without records, which preserves the producer's state and the last offset (KAFKA-5413).
@@ -74,20 +84,19 @@ pub fn retain_empty(header: &BatchHeader, out: &mut Vec<u8>) -> Result<BatchHead
         records_count: 0,
         ..*header
     };
-    finish(empty, &[], out)
+    Ok(finish(empty, &[], out))
 }
 
 /// Writes the header and body and fills in the length and the checksum.
-fn finish(mut header: BatchHeader, body: &[u8], out: &mut Vec<u8>) -> Result<BatchHeader, RecordError> {
+fn finish(mut header: BatchHeader, body: &[u8], out: &mut Vec<u8>) -> BatchHeader {
     let at = out.len();
     header.write(out);
     debug_assert_eq!(out.len() - at, HEADER_LEN);
-    encoder::compress(header.compression()?, None, body, out)
-        .map_err(|error| RecordError::Decompression(error.to_string()))?;
+    out.extend_from_slice(body);
     let batch = out.get_mut(at..).expect("written above");
     header.batch_length = (batch.len() - LOG_OVERHEAD) as i32;
     batch[8..12].copy_from_slice(&header.batch_length.to_be_bytes());
     header.crc = crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&header.crc.to_be_bytes());
-    Ok(header)
+    header
 }

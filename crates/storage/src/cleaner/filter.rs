@@ -12,6 +12,7 @@ use super::map::OffsetMap;
 use super::transactions::Transactions;
 use crate::placeholder::is_placeholder;
 use crate::txn_index::AbortedTxn;
+use crate::unpacking::with_records;
 
 /// A producer's last batch. It must be retained, or the producer's next batch would be out of
 /// sequence.
@@ -64,9 +65,19 @@ impl PassParams {
         scratch: &mut Scratch,
         out: &mut Vec<u8>,
     ) -> Result<FilterResult, RecordError> {
+        with_records(batch, scratch, |records| self.filter_records(batch, records, map, transactions, out))?
+    }
+
+    fn filter_records(
+        &self,
+        batch: &Batch<'_>,
+        records: RecordIter<'_>,
+        map: &OffsetMap,
+        transactions: &mut Transactions,
+        out: &mut Vec<u8>,
+    ) -> Result<FilterResult, RecordError> {
         let header = &batch.header;
         let mut result = FilterResult::default();
-        let records = batch.records(scratch)?;
         let (discards, is_orphan_marker) = if header.is_control() {
             let marker = transactions.on_marker(header, control_type(records.clone())?);
             result.aborted = marker.aborted;
@@ -151,14 +162,15 @@ pub(super) fn tombstone_bytes(filtered: &[u8], scratch: &mut Scratch) -> Result<
     } else if horizon.is_none() {
         return Ok(0);
     }
-    let records = batch.records(scratch)?;
-    let has_value: Vec<bool> =
-        records.clone().map(|record| Ok(record?.value.is_some())).collect::<Result<_, RecordError>>()?;
-    let mut values = Vec::new();
-    if has_value.contains(&true) {
-        retain(&batch.header, records, &has_value, horizon, &mut values)?;
-    }
-    Ok(filtered.len().saturating_sub(values.len()) as u64)
+    with_records(&batch, scratch, |records| {
+        let has_value: Vec<bool> =
+            records.clone().map(|record| Ok(record?.value.is_some())).collect::<Result<_, RecordError>>()?;
+        let mut values = Vec::new();
+        if has_value.contains(&true) {
+            retain(&batch.header, records, &has_value, horizon, &mut values)?;
+        }
+        Ok(filtered.len().saturating_sub(values.len()) as u64)
+    })?
 }
 
 pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<ControlRecordType>, RecordError> {
@@ -170,6 +182,19 @@ pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<Control
         }
         None => Ok(None),
     }
+}
+
+/// Returns true if the map is full.
+fn index_records(records: RecordIter<'_>, from: Offset, map: &mut OffsetMap) -> Result<bool, RecordError> {
+    for record in records {
+        let record = record?;
+        let Some(key) = record.key.filter(|_| record.offset >= from) else { continue };
+        if map.is_full() {
+            return Ok(true);
+        }
+        map.put(key, record.offset);
+    }
+    Ok(false)
 }
 
 /// Adds a batch of the dirty section to the offset map. Returns true if the map is full.
@@ -185,13 +210,8 @@ pub(super) fn index(
         let kind = control_type(batch.records(scratch)?)?;
         transactions.on_marker(header, kind);
     } else if !transactions.on_data(header) && header.last_offset() >= from {
-        for record in batch.records(scratch)? {
-            let record = record?;
-            let Some(key) = record.key.filter(|_| record.offset >= from) else { continue };
-            if map.is_full() {
-                return Ok(true);
-            }
-            map.put(key, record.offset);
+        if with_records(batch, scratch, |records| index_records(records, from, map))?? {
+            return Ok(true);
         }
     }
     if header.last_offset() >= from {

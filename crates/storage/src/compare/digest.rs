@@ -7,6 +7,7 @@ use protocol::records::{Batch, BatchHeader, ControlRecordType, Record, RecordErr
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::placeholder::{is_placeholder, is_thinned};
+use crate::unpacking::with_records;
 
 /// A digest ends after this many fingerprints, even within a batch.
 pub(super) const FINGERPRINTS_MAX: usize = 32 << 10;
@@ -200,19 +201,21 @@ impl DigestBuilder {
     /// Returns the offset at which the next digest continues.
     fn add_records(&mut self, batch: &Batch<'_>, scratch: &mut Scratch) -> Result<Offset, DamagedBatch> {
         let mut next_offset = self.digest.next_offset;
-        for record in batch.records(scratch)? {
-            let record = record?;
-            self.unpacked_bytes += record.size();
-            if !(next_offset..self.until.min(batch.header.next_offset())).contains(&record.offset) {
-                continue;
+        with_records(batch, scratch, |records| {
+            for record in records {
+                let record = record?;
+                self.unpacked_bytes += record.size();
+                if !(next_offset..self.until.min(batch.header.next_offset())).contains(&record.offset) {
+                    continue;
+                }
+                if self.digest.fingerprints.len() >= FINGERPRINTS_MAX {
+                    return Ok(next_offset);
+                }
+                next_offset = record.offset + 1;
+                self.digest.fingerprints.push(record_fingerprint(record));
             }
-            if self.digest.fingerprints.len() >= FINGERPRINTS_MAX {
-                return Ok(next_offset);
-            }
-            next_offset = record.offset + 1;
-            self.digest.fingerprints.push(record_fingerprint(record));
-        }
-        Ok(batch.header.next_offset())
+            Ok(batch.header.next_offset())
+        })?
     }
 }
 

@@ -14,13 +14,11 @@
 //! The last three rules depend on later offsets, so a pass that finds such records is repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 
 use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Record, RecordError, RecordIter, Scratch, retain};
 
-/// Combining two versions of a batch can take 400 MiB, so the rebuilds of a process take turns. No disk is used meanwhile.
-static UNPACKING: Mutex<()> = Mutex::new(());
+use crate::unpacking::large_batch_turn;
 
 /// The records that an earlier pass has kept wrongly. They are dropped unless both logs have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,7 +113,7 @@ impl CompactedMerge {
         if local.bytes == source.bytes {
             return Ok(Choice::Local);
         }
-        let _turn = UNPACKING.lock();
+        let _turn = large_batch_turn();
         let (mut our_scratch, mut their_scratch) = Default::default();
         let pairs = join(Some(local.records(&mut our_scratch)?), Some(source.records(&mut their_scratch)?));
         let all = self.survey(pairs.clone(), [Some(local), Some(source)])?;
@@ -148,7 +146,7 @@ impl CompactedMerge {
             self.relies_on_source = true;
             return Ok(Choice::Source);
         }
-        let _turn = UNPACKING.lock();
+        let _turn = large_batch_turn();
         let all = {
             let (mut our_scratch, mut their_scratch) = Default::default();
             let ours = local.map(|batch| batch.records(&mut our_scratch)).transpose()?;

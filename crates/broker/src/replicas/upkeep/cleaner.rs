@@ -206,7 +206,9 @@ impl Cleaner {
         what.keeps_tombstones = has_lagging_replica(key, world);
         let threads = self.threads.max(1);
         let limits = CleanLimits {
-            map_bytes: world.config.log_cleaner_dedupe_buffer_size / threads as i64,
+            // Smaller maps only take more passes.
+            map_bytes: world.config.log_cleaner_dedupe_buffer_size.min((world.memory.budget().total() / 8) as i64)
+                / threads as i64,
             load_factor: world.config.log_cleaner_io_buffer_load_factor,
             io_bytes: world.config.log_cleaner_io_buffer_size.max(0) as usize / threads / 2,
         };

@@ -5,7 +5,7 @@ use broker::ClientKey;
 use super::*;
 
 const SMALL_BUDGET: &str = "zwirn.memory.max.bytes=268435456";
-const SHARE: usize = 32 << 20;
+const SHARE: usize = (128 << 20) / 3;
 
 fn client(host: u8) -> ClientKey {
     ClientKey::of(None, [10, 0, 0, host].into())
@@ -136,7 +136,7 @@ fn a_client_that_does_not_read_shrinks_only_its_own_fetches() {
     let batches = [own, ClientKey::default()].map(|reader| {
         let second = &mut fixture.on(SECOND).cx.channels;
         second.get_mut(token).unwrap().client = reader;
-        second.send(token, Frame { bytes: framed(&vec![0; 15 << 20]), ..Frame::default() });
+        second.send(token, Frame { bytes: framed(&vec![0; 21 << 20]), ..Frame::default() });
         second.send(token, Frame { bytes: framed(&vec![0; 1 << 20]), ..Frame::default() });
         client.received.clear();
         fixture.submit(FIRST, &mut client, &fetch(6, 1));
