@@ -19,6 +19,11 @@ pub fn resident() -> Option<usize> {
     kib.parse::<usize>().ok().map(|kib| kib << 10)
 }
 
+/// Whether the process has 7/8 of what the cgroup or the machine allows, whatever its budget is.
+pub fn is_near_limit(resident: usize, config: &NodeConfig) -> bool {
+    resident as u64 / 7 > config.available_memory / 4
+}
+
 /// Half of the cgroup's limit or of the machine's memory.
 fn find() -> Option<u64> {
     let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

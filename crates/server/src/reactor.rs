@@ -280,7 +280,11 @@ impl Reactor {
         match &mut self.services {
             Some(services) => {
                 cx.metrics.add(&std::mem::take(&mut cx.node.shared().metrics), now.mono_ms);
-                crate::available_memory::resident().into_iter().for_each(|bytes| cx.node.memory().measured(bytes));
+                if let Some(bytes) = crate::available_memory::resident() {
+                    cx.node.memory().measured(bytes);
+                    cx.node.shared().is_near_memory_limit =
+                        crate::available_memory::is_near_limit(bytes, cx.node.config());
+                }
                 services.housekeeping(cx, now);
             }
             None => cx.node.shared().metrics.add(&std::mem::take(&mut cx.metrics), now.mono_ms),

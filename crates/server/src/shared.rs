@@ -107,6 +107,7 @@ pub struct Shared {
     pub unfinished: usize,
     /// A thread is about to end the process, so the node's later effects are dropped.
     pub has_failed: bool,
+    pub is_near_memory_limit: bool,
     pub reservations: Reservations,
 }
 
@@ -130,6 +131,7 @@ impl Shared {
             metrics: Metrics::default(),
             unfinished: 0,
             has_failed: false,
+            is_near_memory_limit: false,
             reservations: Reservations::default(),
         };
         shared.add_thread(waker);

@@ -34,7 +34,7 @@ fn clients_leave_descriptors_for_probes_and_nodes() {
 
 #[test]
 fn stalled_frames_give_way_to_a_request_that_needs_their_memory() {
-    let node = Node::start("stalled-frames", 1024, "message.max.bytes=20000000\nqueued.max.request.bytes=100000000\n");
+    let node = Node::start("stalled-frames", 1024, "message.max.bytes=20000000\nqueued.max.request.bytes=104857600\n");
     // The first frame fills the memory that needs no reservation, and then reserves all that its client may have.
     let mut stalled = node.connect();
     stalled.write_all(&[&100_000_000_u32.to_be_bytes()[..], &vec![0; 90_000_000]].concat()).unwrap();

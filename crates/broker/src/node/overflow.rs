@@ -14,7 +14,7 @@ use crate::limits::FETCHERS_PER_LEADER_MAX;
 use crate::links::greeting_node;
 
 /// The reason with which the node closes a connection that may not exceed the limit.
-pub const OVER_LIMIT: &str = "the node has no room for another client (max.connections or ulimit -n)";
+pub const OVER_LIMIT: &str = "the node has no room for another client (max.connections, ulimit -n or its memory limit)";
 /// This many connections may wait for their first request, each for this long. A further one replaces the oldest.
 const PENDING_MAX: usize = 32;
 const PENDING_MS: i64 = 2_000;

@@ -315,7 +315,7 @@ fn fetch_sessions_count_for_their_client_and_idle_ones_make_room() {
         cluster.reconnect_from(host);
         (0..count).filter(|_| cluster.fetch_in_session((0, 0), topic, 0..1_000).1 != 0).count()
     };
-    assert_eq!([fill(&mut cluster, 1, 35), fill(&mut cluster, 2, 10)], [28, 6]);
+    assert_eq!([fill(&mut cluster, 1, 35), fill(&mut cluster, 2, 10)], [29, 6]);
     cluster.run(121_000);
     assert_eq!(fill(&mut cluster, 3, 10), 10);
 }

@@ -24,6 +24,9 @@ use crate::shared::ThreadMessage;
 use crate::workers::{Job, Workers};
 use crate::{clock, sockets};
 
+/// An address gets no more connections than this while the process is near its memory limit.
+const CONNECTIONS_NEAR_MEMORY_LIMIT: i32 = 100;
+
 /// One listener's share of a turn.
 const ACCEPTS_MAX: usize = 128;
 
@@ -180,6 +183,8 @@ impl Acceptor {
         let is_full = self.listening.broker_connections() >= config.max_connections.max(0) as usize;
         if is_full && !self.listening.is_protected(at, config) {
             no_room("max.connections")
+        } else if from_peer >= CONNECTIONS_NEAR_MEMORY_LIMIT && cx.node.shared().is_near_memory_limit {
+            no_room("the memory limit")
         } else {
             Admission::Anybody
         }

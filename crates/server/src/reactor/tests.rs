@@ -285,6 +285,20 @@ fn a_close_follows_earlier_responses_and_frees_the_limit_of_the_address() {
 }
 
 #[test]
+fn near_the_memory_limit_an_address_with_many_connections_gets_no_more() {
+    let mut fixture = Fixture::start("");
+    let mut is_served = |is_near_limit| {
+        fixture.on(FIRST).cx.node.shared().is_near_memory_limit = is_near_limit;
+        let (mut client, _) = fixture.connect(FIRST);
+        client.stream.write_all(&fetch(1, 1)).unwrap();
+        fixture.run_until(BOTH, |_| client.is_closed() || !client.correlation_ids().is_empty());
+        (!client.is_closed()).then_some(client)
+    };
+    let open = Vec::from_iter((0..100).map_while(|_| is_served(true)));
+    assert!(open.len() == 100 && is_served(true).is_none() && is_served(false).is_some());
+}
+
+#[test]
 fn a_connection_that_is_held_back_closes_after_its_peer_and_loses_no_record_with_acks_0() {
     let mut fixture = Fixture::start("");
     let (mut reader, _) = fixture.connect(FIRST);
