@@ -45,6 +45,27 @@ fn stalled_frames_give_way_to_a_request_that_needs_their_memory() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_largest_requests_and_batches_together_fit_twice_the_budget() {
+    let node = Node::start("largest", 1024, "zwirn.memory.max.bytes=268435456\nlog.cleaner.backoff.ms=100\n");
+    let settings = "--config cleanup.policy=compact --config compression.type=zstd --config segment.ms=1";
+    node.tool(&format!("topics --create --topic t {settings} --config min.cleanable.dirty.ratio=0"), b"");
+    let record = [&b"key\t"[..], &vec![b'a'; 90_000_000], b"\n"].concat();
+    let padded = [&b"\0\x12\0\0\0\0\0\0\0\0"[..], &record].concat();
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| node.tool(&format!("{PRODUCE} --reader-property parse.key=true --request-timeout-ms 100000"), &record));
+        }
+        for _ in 0..6 {
+            scope.spawn(|| (0..3).for_each(|_| drop(node.call(&padded))));
+        }
+        scope.spawn(|| (0..10).for_each(|_| drop(node.tool("get-offsets --topic t --time 1", b""))));
+    });
+    assert_eq!(node.tool("get-offsets --topic t", b""), "t:0:3\n");
+    assert!(node.peak_mib() < 450, "{} MiB", node.peak_mib());
+}
+
+#[test]
 fn visitors_who_do_not_read_use_up_the_budget_but_not_its_reserve() {
     let node = Node::start("page-memory", 1024, "zwirn.memory.max.bytes=419430400\n");
     node.tool(PRODUCE, &[vec![b'a'; 15 << 20], b"\nsmall\n".to_vec()].concat());

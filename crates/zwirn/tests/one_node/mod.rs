@@ -51,6 +51,14 @@ impl Node {
         run(&line.split(' ').collect::<Vec<_>>(), input)
     }
 
+    /// The most memory that the process has had, without the pages of its program.
+    #[cfg(target_os = "linux")]
+    pub fn peak_mib(&self) -> usize {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let kib = |name: &str| status.split(name).nth(1).unwrap().split_whitespace().next().unwrap().parse::<usize>();
+        (kib("VmHWM:").unwrap() - kib("RssFile:").unwrap()) >> 10
+    }
+
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
