@@ -82,6 +82,8 @@ mod parts;
 mod paused_retention;
 #[path = "cluster/pipelining.rs"]
 mod pipelining;
+#[path = "cluster/producer_ids.rs"]
+mod producer_ids;
 #[path = "cluster/quarantine.rs"]
 mod quarantine;
 #[path = "cluster/racks.rs"]

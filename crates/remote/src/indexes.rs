@@ -100,8 +100,7 @@ pub(crate) fn parse_aborted(
     let outlasting = &txns[txns.partition_point(|txn| txn.last_offset < segment.end)..];
     if !outlasting.is_empty() {
         let producers = ProducerStates::parse_snapshot(&snapshot()?, segment.end).unwrap_or_default();
-        let began = |id| producers.entries().get(&id).and_then(|entry| entry.current_txn_first_offset);
-        if outlasting.iter().any(|txn| began(txn.producer_id) != Some(txn.first_offset)) {
+        if outlasting.iter().any(|txn| producers.open_transaction_start(txn.producer_id) != Some(txn.first_offset)) {
             return Err(StoreError::damaged("the transaction index does not match the producer snapshot"));
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use protocol::Offset;
 
 use crate::StorageError;
-use crate::disk::Disk;
+use crate::disk::{Content, Disk};
 use crate::disposal::SideFiles;
 
 const VERSION: &str = "0";
@@ -106,8 +106,8 @@ pub fn has_too_many_files(error: &io::Error) -> bool {
 
 /// Replaces a file that recovery can rebuild. On a full disk the old file stays, and recovery has
 /// more work.
-pub fn replace_unless_full(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
-    match replace(disk, path, bytes) {
+pub fn replace_unless_full(disk: &(impl Disk + ?Sized), path: &Path, content: &Content) -> io::Result<()> {
+    match replace(disk, path, content) {
         Err(error) if is_full(&error) => {
             tracing::warn!(path = %path.display(), %error, "cannot replace the file for lack of free space or file descriptors; the old one stays");
             let mut tmp = path.as_os_str().to_owned();
@@ -119,10 +119,10 @@ pub fn replace_unless_full(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8
 }
 
 /// Replaces a file that can be rebuilt. The replacement is atomic, but not synced.
-pub fn replace(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn replace(disk: &(impl Disk + ?Sized), path: &Path, content: &Content) -> io::Result<()> {
     let mut tmp = path.as_os_str().to_owned();
     tmp.push(".tmp");
     let file = disk.create_side_file(tmp.as_ref())?;
-    file.write_at(&mut [io::IoSlice::new(bytes)], 0)?;
+    content(&*file)?;
     disk.rename_side_file(tmp.as_ref(), path)
 }

@@ -18,6 +18,8 @@ pub type DiskRef = Arc<dyn Disk>;
 /// Whether [`Disk::store_later`] has stored its file. It is empty until the attempt has ended.
 pub type Receipt = Arc<OnceLock<bool>>;
 pub type FileRef = Arc<dyn DiskFile>;
+/// Fills an empty file, whose bytes so need not be in memory at once.
+pub type Content = Arc<dyn Fn(&dyn DiskFile) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -116,7 +118,12 @@ pub trait Disk: Send + Sync {
     /// Replaces a file in an existing directory. The old contents stay if the disk is full, and may
     /// stay after a crash, so use this only for files that recovery validates.
     fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        unless_missing(crate::checkpoint::replace_unless_full(self, path, &bytes))
+        self.stream_later(path, Arc::new(move |file| file.write_at(&mut [IoSlice::new(&bytes)], 0)))
+    }
+
+    /// Does what [`Disk::replace_later`] does.
+    fn stream_later(&self, path: &Path, content: Content) -> io::Result<()> {
+        unless_missing(crate::checkpoint::replace_unless_full(self, path, &content))
     }
 
     /// Replaces a file durably. A full disk is no error, and shows only in the receipt.
@@ -180,14 +187,23 @@ pub trait Disk: Send + Sync {
     /// Replaces a small file as Kafka does: it writes and syncs `<path>.tmp`, renames it, and syncs
     /// the directory.
     fn write_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        write_through_tmp(self, path, bytes)
+        self.stream_atomically(path, &|file| file.write_at(&mut [IoSlice::new(bytes)], 0))
+    }
+
+    /// Does what [`Disk::write_atomically`] does.
+    fn stream_atomically(&self, path: &Path, fill: &dyn Fn(&dyn DiskFile) -> io::Result<()>) -> io::Result<()> {
+        write_through_tmp(self, path, fill)
     }
 }
 
-pub(crate) fn write_through_tmp(disk: &(impl Disk + ?Sized), path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_through_tmp(
+    disk: &(impl Disk + ?Sized),
+    path: &Path,
+    fill: &dyn Fn(&dyn DiskFile) -> io::Result<()>,
+) -> io::Result<()> {
     let tmp = path.with_added_extension("tmp");
     let file = disk.create_side_file(&tmp)?;
-    file.write_at(&mut [IoSlice::new(bytes)], 0)?;
+    fill(&*file)?;
     file.sync()?;
     disk.rename_side_file(&tmp, path)?;
     path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))

@@ -302,8 +302,8 @@ impl Log {
             self.write_aborts().map_err(|e| self.failed(e))?;
             self.flush_now()?;
             self.producers.end_offset = self.next_offset;
-            let (path, bytes) = self.producers.snapshot(&self.dir);
-            replace_unless_full(&*self.disk, &path, &bytes).map_err(|e| self.failed(e))?;
+            let (path, content) = (self.producers.snapshot_path(&self.dir), self.producers.clone().into_snapshot());
+            replace_unless_full(&*self.disk, &path, &content).map_err(|e| self.failed(e))?;
         }
         let sealed = self.active().seal();
         sealed.map_err(|e| self.failed(e))?;

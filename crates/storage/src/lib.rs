@@ -73,7 +73,7 @@ pub use log_dir::{
 };
 pub use new_logs::{NewLog, NewLogs};
 pub use payload::{OwnedPayload, Payload};
-pub use producers::{ProducerEntry, ProducerStates};
+pub use producers::{Forgetting, ForgottenFile, ProducerEntry, ProducerStates, Recall};
 pub use recovery::{Evidence, OpenOptions};
 pub use requested_start::LeaderStart;
 pub use segment::CachedBatch;

@@ -1,5 +1,6 @@
 //! A replica's log: a sequence of segments, of which the last takes appends.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -25,7 +26,7 @@ use crate::disk::{DiskRef, FileRef};
 use crate::disposal::{PendingDeletion, TailCut};
 use crate::epochs::LeaderEpochs;
 use crate::flush::FlushProgress;
-use crate::producers::{ProducerStates, SequenceCheck};
+use crate::producers::{ProducerEntry, ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
 use crate::rebuild::PendingReplay;
 use crate::scrub::ScrubState;
@@ -390,26 +391,31 @@ impl Log {
             AppendOrigin::Client(verification) => (verification, true),
             AppendOrigin::Offsets(verification) => (verification, false),
         };
-        if let Some(original) = self.producers.find_duplicate(header).filter(|_| has_sequence) {
+        // The broker recalls a producer before it appends, so this needs a disk that is slow.
+        if has_sequence && self.producers.needs_recall(header.producer_id) {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        let entry = self.producers.get(header.producer_id).unwrap_or(Cow::Owned(ProducerEntry::UNKNOWN));
+        if let Some(original) = entry.find_duplicate(header).filter(|_| has_sequence) {
             return Ok(SequenceCheck::Duplicate(original));
         }
-        self.producers.check_epoch((header.producer_id, header.producer_epoch))?;
-        let is_open = self.producers.has_open_transaction((header.producer_id, header.producer_epoch));
+        entry.check_epoch(header.producer_epoch)?;
+        let is_open = entry.has_open_transaction(header.producer_epoch);
         if header.is_transactional() && !is_open && !self.verifications.allows(header.producer_id, verification) {
             return Err(ErrorCode::InvalidTxnState);
         }
         if has_sequence {
-            self.verifications.check_sequence(header, self.producers.is_new(header.producer_id))?;
-            self.producers.check_sequence(header, self.log_start)?;
+            self.verifications.check_sequence(header, entry.batches.is_empty())?;
+            entry.check_sequence(header, self.log_start)?;
         }
-        self.producers.check_transaction(header)?;
+        entry.check_transaction(header)?;
         Ok(SequenceCheck::Next)
     }
 
-    /// The number of producer ids in memory, with those that wait for a verification or have failed it.
+    /// The memory of the producers, with those that wait for a verification or have failed it.
     #[inline]
-    pub fn producer_id_count(&self) -> usize {
-        self.producers.entries().len() + self.verifications.len()
+    pub fn producer_bytes(&self) -> usize {
+        self.producers.memory_bytes() + self.verifications.memory_bytes()
     }
 
     /// Prepares the append of a transactional batch. Returns `None` if its transaction is already
@@ -422,8 +428,9 @@ impl Log {
         has_own_epoch: bool,
         now: Now,
     ) -> Result<Option<Guard>, ErrorCode> {
-        self.producers.check_epoch(producer)?;
-        if self.producers.has_open_transaction(producer) {
+        let entry = self.producers.get(producer.0).unwrap_or(Cow::Owned(ProducerEntry::UNKNOWN));
+        entry.check_epoch(producer.1)?;
+        if entry.has_open_transaction(producer.1) {
             return Ok(None);
         }
         Ok(Some(self.verifications.begin(producer, sequence, has_own_epoch, now.wall_ms)))
@@ -477,6 +484,7 @@ impl Log {
         self.size += bytes.len() as u64;
         self.unflushed_bytes += bytes.len() as u64;
         let from = std::mem::replace(&mut self.next_offset, next_offset);
+        self.producers.appended_ms = now.mono_ms;
         let mut at = 0;
         for header in batches {
             let epoch = header.partition_leader_epoch;

@@ -27,8 +27,8 @@ impl Log {
         self.producers.end_offset = self.next_offset;
         self.verifications = std::mem::take(&mut original.verifications);
         self.held_snapshot = None;
-        let (path, bytes) = self.producers.snapshot(&self.dir);
-        self.disk.replace_later(&path, bytes).map_err(|e| self.failed(e))?;
+        let (path, content) = (self.producers.snapshot_path(&self.dir), self.producers.clone().into_snapshot());
+        self.disk.stream_later(&path, content).map_err(|e| self.failed(e))?;
         let offset = self.next_offset;
         if self.interim_snapshot != Some(offset) {
             self.remove_interim_snapshot()?;

@@ -284,10 +284,11 @@ impl Log {
         self.poll_snapshots(now)
     }
 
-    /// Removes expired producers. This visits all producers, so call it only every
+    /// Removes expired producers, and packs idle ones. This visits all producers, so call it only every
     /// `producer.id.expiration.check.interval.ms`.
     pub fn expire_producers(&mut self, now: Now) {
-        self.producers.expire(now.wall_ms, self.config.producer_expiration_ms);
+        self.producers.expire(self.producers_expired_before(now));
+        self.producers.pack_idle();
         self.verifications.expire(now.wall_ms, self.config.producer_expiration_ms);
     }
 }

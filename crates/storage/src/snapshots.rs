@@ -24,8 +24,7 @@ const HOLD_MS: i64 = 6 * 60_000;
 /// An interim snapshot stays in memory until the next one is taken, or for [`HOLD_MS`]. A snapshot keeps one batch per producer,
 /// and a replay keeps five, so recovery should replay the batches that an active producer may still retry.
 pub(crate) struct HeldSnapshot {
-    offset: Offset,
-    bytes: Vec<u8>,
+    producers: ProducerStates,
     due_ms: i64,
 }
 
@@ -54,8 +53,9 @@ pub(crate) fn is_worth_writing(producers: &ProducerStates, log_bytes: u64) -> bo
 
 impl Log {
     pub(crate) fn write_snapshot(&self, producers: &ProducerStates) -> Result<(), StorageError> {
-        let (path, bytes) = producers.snapshot(&self.dir);
-        self.writes.submit(Write::Snapshot { path, bytes }).map_err(|e| self.failed(e))
+        let (path, memory_bytes) = (producers.snapshot_path(&self.dir), producers.copy_bytes());
+        let content = producers.clone().into_snapshot();
+        self.writes.submit(Write::Snapshot { path, content, memory_bytes }).map_err(|e| self.failed(e))
     }
 
     // DIFFERS: Kafka writes a producer snapshot at every roll. Here a roll skips one that exceeds both 16 KiB and the segments since
@@ -112,24 +112,24 @@ impl Log {
         self.snapshot_bytes = self.size;
         self.producers.end_offset = self.next_offset;
         self.write_held_snapshot()?;
-        let (_, bytes) = self.producers.snapshot(&self.dir);
-        let (offset, due_ms) = (self.next_offset, now.mono_ms + HOLD_MS);
-        self.held_snapshot = Some(Box::new(HeldSnapshot { offset, bytes, due_ms }));
+        let mut producers = self.producers.clone();
+        producers.pack_all();
+        self.held_snapshot = Some(Box::new(HeldSnapshot { producers, due_ms: now.mono_ms + HOLD_MS }));
         Ok(())
     }
 
-    fn write_held_snapshot(&mut self) -> Result<(), StorageError> {
-        let Some(held) = self.held_snapshot.take().filter(|held| held.offset >= self.log_start) else { return Ok(()) };
-        let path = self.dir.join(file_name(held.offset, "snapshot"));
-        self.writes.submit(Write::Snapshot { path, bytes: held.bytes }).map_err(|e| self.failed(e))?;
+    pub(crate) fn write_held_snapshot(&mut self) -> Result<(), StorageError> {
+        let held = self.held_snapshot.take().map(|held| held.producers);
+        let Some(producers) = held.filter(|held| held.end_offset >= self.log_start) else { return Ok(()) };
+        self.write_snapshot(&producers)?;
         self.remove_interim_snapshot()?;
-        self.interim_snapshot = Some(held.offset);
+        self.interim_snapshot = Some(producers.end_offset);
         Ok(())
     }
 
-    /// The memory of the interim snapshot that is not written yet.
+    /// The memory of the interim snapshot that is not written yet. It may be the last user of any of its blocks.
     pub fn held_snapshot_bytes(&self) -> usize {
-        self.held_snapshot.as_ref().map_or(0, |held| held.bytes.len())
+        self.held_snapshot.as_ref().map_or(0, |held| held.producers.memory_bytes())
     }
 
     pub(crate) fn remove_interim_snapshot(&mut self) -> Result<(), StorageError> {

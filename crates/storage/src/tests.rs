@@ -3,6 +3,7 @@
 
 mod copies;
 mod deletions;
+mod forgetting;
 mod limits;
 mod mixed;
 mod tiered;

@@ -13,6 +13,8 @@ use protocol::records::BatchHeader;
 /// A rejected verification stays until it expires, because it keeps the producer's batches in order. Those of offset commits have no
 /// sequence, so the older ones are dropped beyond this number.
 const UNORDERED_MAX: usize = 4_000;
+/// The memory of a verification in a map whose nodes are half full.
+const PENDING_BYTES: usize = 80;
 
 /// Identifies one verification. A guard is valid only until its transaction opens or ends. With the
 /// producer id alone, a late response could open the producer's next transaction without
@@ -76,8 +78,8 @@ impl Verifications {
         pending.guard
     }
 
-    pub fn len(&self) -> usize {
-        self.pending.len()
+    pub fn memory_bytes(&self) -> usize {
+        self.pending.len() * PENDING_BYTES
     }
 
     pub fn allows(&self, producer_id: i64, verification: Verification) -> bool {
@@ -126,7 +128,7 @@ mod tests {
         let mut verifications = Verifications::default();
         let ordered = verifications.begin((0, 0), 0, true, 0);
         let last = (1..50_000).map(|id| verifications.begin((id, 0), -1, true, 0)).max_by_key(|guard| guard.0).unwrap();
-        assert!(verifications.len() <= 2 * UNORDERED_MAX);
+        assert!(verifications.pending.len() <= 2 * UNORDERED_MAX);
         assert!(
             verifications.allows(0, Verification::Verified(ordered))
                 && verifications.allows(49_999, Verification::Verified(last))

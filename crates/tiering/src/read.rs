@@ -130,8 +130,7 @@ impl RecordRead {
             if !open.is_empty() && *is_whole {
                 let snapshot = store.end_state(segment).and_then(|(_, bytes)| parse_snapshot(segment, &bytes));
                 let producers = snapshot.map_err(ReadError::of(segment))?;
-                let began = |id: &i64| producers.entries().get(id).and_then(|entry| entry.current_txn_first_offset);
-                open.retain(|id, first| began(id).is_some_and(|began| began <= *first));
+                open.retain(|id, first| producers.open_transaction_start(*id).is_some_and(|began| began <= *first));
             } else if !open.is_empty() && end >= self.local_start {
                 // The snapshot belongs to another history.
                 forget_ended(store, segment, at.max(offsets.end)..self.local_start, &mut open)?;

@@ -14,7 +14,7 @@ use crate::memory::Charge;
 pub use pattern_match::PatternMatch;
 pub use validation::BatchValidation;
 pub(crate) use validation::{PendingBatch, PreparedBatch, PreparedBatches};
-pub use work::{DeadLetterEncoding, EncodedDeadLetters, Job, Output, Work, WorkId};
+pub use work::{DeadLetterEncoding, EncodedDeadLetters, Job, Output, ProducerWork, Work, WorkId};
 pub(crate) use work::{Owner, WriteId};
 
 /// A connection that a client, broker or controller opened to us.

@@ -99,6 +99,7 @@ pub enum Job {
     ListStrays(storage::DiskRef, Vec<std::path::PathBuf>),
     /// One step of the replay after a repair.
     Replay(Box<ProducerReplay>),
+    Producers(Box<ProducerWork>),
     /// One step of a validation. It can take a few hundred MiB, so the driver runs one at a time.
     Validate(Box<BatchValidation>),
     /// It can take as much, and so takes turns with the validations.
@@ -110,6 +111,26 @@ pub enum Job {
     DeriveCredential(Box<CredentialWork>),
     /// Computes this node's proof in a SCRAM login.
     ProveScram(Box<Answering>),
+}
+
+/// Moves idle producers between the memory and one log directory.
+pub struct ProducerWork {
+    pub(crate) disk: storage::DiskRef,
+    pub(crate) root: std::path::PathBuf,
+    pub(crate) recalls: Vec<(protocol::PartitionKey, storage::Recall)>,
+    pub(crate) forgettings: Vec<(protocol::PartitionKey, storage::Forgetting)>,
+}
+
+impl ProducerWork {
+    /// A recall keeps its own error.
+    fn run(&mut self) -> io::Result<()> {
+        self.recalls.iter_mut().for_each(|(_, recall)| recall.run());
+        if self.forgettings.is_empty() {
+            return Ok(());
+        }
+        let mut file = storage::ForgottenFile::create(&*self.disk, &self.root)?;
+        self.forgettings.iter_mut().try_for_each(|(_, work)| work.run(&mut file))
+    }
 }
 
 pub type DeadLetterEncoding = Box<dyn FnOnce() -> EncodedDeadLetters + Send + Sync>;
@@ -142,6 +163,7 @@ pub enum Output {
     ReadForRepair(io::Result<Box<SourceAnswer>>),
     Strays(io::Result<Vec<(usize, storage::StrayLog)>>),
     Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
+    Producers(Box<ProducerWork>, io::Result<()>),
     Validate(Box<BatchValidation>),
     DeadLetters(EncodedDeadLetters),
     Match(Option<Vec<String>>),
@@ -173,6 +195,7 @@ impl Job {
             Job::ReadForRepair(read) => Some(read.path()),
             Job::ListStrays(_, dirs) => dirs.first().map(|dir| dir.as_path()),
             Job::Replay(replay) => Some(replay.path()),
+            Job::Producers(work) => Some(&work.root),
             _ => None,
         }
     }
@@ -219,6 +242,10 @@ impl Job {
             Job::Replay(mut replay) => {
                 let step = replay.run();
                 Output::Replay(replay, step)
+            }
+            Job::Producers(mut work) => {
+                let result = work.run();
+                Output::Producers(work, result)
             }
             Job::Validate(mut work) => {
                 work.step(|| true);

@@ -9,7 +9,7 @@ use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{BatchHeader, BatchSummary, ValidationError, prepare};
 use protocol::wire::{DecodeError, Uuid};
 use protocol::{Offset, PartitionKey};
-use replication::{Access, AppendRefused, Partition};
+use replication::{Access, AppendRefused};
 use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
 
@@ -22,7 +22,7 @@ use crate::effect::{BatchValidation, PendingBatch, PreparedBatch, PreparedBatche
 use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
 use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit};
 use crate::memory::Use;
-use crate::replicas::{AwaitedOffset, ProduceWait, Replicas, ResponsePosition};
+use crate::replicas::{AwaitedOffset, ProduceWait, Replicas, ResponsePosition, is_of_new_producer};
 use crate::request_holds::{AckPolicy, PartitionRef};
 use crate::settings;
 use crate::thread_state::{InlineWork, ThreadState};
@@ -86,11 +86,17 @@ impl ParsedProduce {
     pub fn partitions(&self) -> impl Iterator<Item = PartitionRef> {
         self.pieces.iter().filter_map(|piece| piece.partition_ref(&self.targets))
     }
+
+    /// The batches that the client may write.
+    pub fn batches<'a>(&self, frame: &'a [u8]) -> impl Iterator<Item = (PartitionKey, &'a [u8])> {
+        let pieces = self.pieces.iter().filter(|piece| self.targets[piece.topic].error.is_none());
+        pieces.map(|p| (PartitionKey::new(self.targets[p.topic].id, p.partition), &frame[p.start..p.start + p.len]))
+    }
 }
 
 /// The reason why a request continues in a pause. It has appended nothing.
 pub(crate) enum Obstacle {
-    /// A partition accepts no appends at the moment. The request is held, or goes on with [`proceed`].
+    /// A partition cannot take its batch at the moment. The request is held, or goes on with [`proceed`].
     Leader(Box<ParsedProduce>),
     Verification(Box<VerificationRequest>),
     Validation(Box<DeferredProduce>, Box<BatchValidation>),
@@ -153,7 +159,7 @@ pub(crate) fn handle(
         gateway.note_produce(call.cx.reply.to, !targets.is_empty() && targets.iter().all(|t| t.error.is_none()));
     }
     let is_new = progress.is_none() && refused.is_none();
-    let is_obstructed = is_new && !accepts_all(&targets, &pieces, replicas);
+    let is_obstructed = is_new && !accepts_all(call, &targets, &pieces, frame, replicas);
     let transactional_id = request.transactional_id.as_deref().filter(|_| is_new).map(str::to_owned);
     let parsed = ParsedProduce { targets, pieces, policy, transactional_id, body_at };
     Ok(if is_obstructed {
@@ -319,15 +325,17 @@ fn guard_order(
     gateway: &Gateway,
 ) {
     let reason = match (code, replicas.get(key).as_deref()) {
-        (ErrorCode::ThrottlingQuotaExceeded, _) => {
+        (ErrorCode::KafkaStorageError, Some(p))
+            if replicas.producer_memory.refuses(p.log(), batch, call.world.memory) =>
+        {
             let limit = Limit::Producers(call.world.memory.limit(Use::Producers));
             gateway.report_refusal(call.cx, limit, call.world.now);
             limit.to_string()
         }
-        (ErrorCode::KafkaStorageError, Some(partition)) if is_of_new_producer(batch, partition) => {
+        (ErrorCode::KafkaStorageError, Some(partition)) if is_of_new_producer(batch, partition.log()) => {
             format!("{}-{} has no room for a producer's first batch", partition.topic, key.partition)
         }
-        (ErrorCode::LeaderNotAvailable, Some(partition)) if is_of_new_producer(batch, partition) => {
+        (ErrorCode::LeaderNotAvailable, Some(partition)) if is_of_new_producer(batch, partition.log()) => {
             format!("a switchover delays a producer's first batch for {}-{}", partition.topic, key.partition)
         }
         _ => return,
@@ -335,15 +343,18 @@ fn guard_order(
     gateway.close_after_refusal(call.cx, reason, call.world.now);
 }
 
-pub(super) fn is_of_new_producer(batch: &[u8], partition: &Partition) -> bool {
-    let known = partition.log().producers().entries();
-    BatchHeader::parse(batch).is_ok_and(|header| header.has_producer_id() && !known.contains_key(&header.producer_id))
-}
-
-fn accepts_all(targets: &[Target], pieces: &[PartitionRecords], replicas: &Replicas) -> bool {
-    pieces
-        .iter()
-        .all(|p| targets.get(p.topic).is_some_and(|t| replicas.accepts_appends(PartitionKey::new(t.id, p.partition))))
+fn accepts_all(
+    call: &Call<'_>,
+    targets: &[Target],
+    pieces: &[PartitionRecords],
+    frame: &[u8],
+    replicas: &Replicas,
+) -> bool {
+    pieces.iter().all(|p| {
+        let batch = frame.get(p.start..p.start + p.len).unwrap_or_default();
+        let accepts = |t: &Target| replicas.accepts_append(PartitionKey::new(t.id, p.partition), batch, &call.world);
+        targets.get(p.topic).is_some_and(accepts)
+    })
 }
 
 /// Returns the producer's throttle time from the byte and request quotas. This node's own dead letters are not charged.
@@ -444,9 +455,8 @@ fn append_produced(
     }
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
-    let (ids, limit) = (partition.log().producer_id_count(), || call.world.memory.limit(Use::Producers));
-    if !replicas.producer_memory.admits(ids, limit) && is_of_new_producer(&bytes, &partition) {
-        return Err(AppendRejection::at_limit(Limit::Producers(limit())));
+    if replicas.producer_memory.refuses(partition.log(), &bytes, call.world.memory) {
+        return Err(AppendRejection::at_limit(Limit::Producers(call.world.memory.limit(Use::Producers))));
     }
     let origin = AppendOrigin::Client(verified.for_partition(key));
     match partition.append_as_leader(
@@ -457,8 +467,6 @@ fn append_produced(
     ) {
         Ok(info) => {
             let log_start = partition.log().log_start_offset();
-            let added = partition.log().producer_id_count().saturating_sub(ids);
-            replicas.producer_memory.add(added);
             thread.agenda.touch(key);
             thread.on_append.into_iter().for_each(|hook| hook());
             Ok((info, log_start))

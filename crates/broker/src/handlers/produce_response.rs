@@ -44,8 +44,9 @@ impl AppendRejection {
         is_told && self.error.as_ref().is_none_or(|error| !error.is_request_level)
     }
 
+    /// librdkafka would fail its records after THROTTLING_QUOTA_EXCEEDED.
     pub fn at_limit(limit: Limit) -> Self {
-        AppendRejection::with_message(ErrorCode::ThrottlingQuotaExceeded, limit.to_string())
+        AppendRejection::with_message(ErrorCode::KafkaStorageError, limit.to_string())
     }
 
     /// A producer may wait for a switchover, which can be canceled. An open transaction would delay it, so its producer has to abort.

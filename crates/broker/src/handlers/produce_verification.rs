@@ -7,9 +7,8 @@ use protocol::messages::ProduceRequest;
 use protocol::records::BatchHeader;
 
 use super::Call;
-use super::produce::{ParsedProduce, is_of_new_producer};
+use super::produce::ParsedProduce;
 use crate::coordinators::{PendingWrite, TransactionSupport, VerificationRequest, VerificationResults};
-use crate::memory::Use;
 use crate::replicas::Replicas;
 
 /// Returns which partitions the producer's transaction may write to, or the verification that must come first.
@@ -44,19 +43,15 @@ pub(super) fn begin_verifications(
             verified.partitions.insert(key, Err(ErrorCode::InvalidProducerIdMapping));
             continue;
         }
-        let memory = &replicas.producer_memory;
         let Some(mut partition) = replicas.visit(key) else { continue };
         if partition.access() != replication::Access::Writable {
             continue;
         }
-        let ids = partition.log().producer_id_count();
-        // The append refuses this batch.
-        if !memory.admits(ids, || call.world.memory.limit(Use::Producers)) && is_of_new_producer(bytes, &partition) {
+        if replicas.producer_memory.delays(partition.log(), bytes, call.world.memory) {
+            verified.partitions.insert(key, Err(ErrorCode::KafkaStorageError));
             continue;
         }
         let begun = partition.begin_verification(of_batch, header.base_sequence, support.adds, call.world.now);
-        let added = partition.log().producer_id_count().saturating_sub(ids);
-        memory.add(added);
         match begun {
             Ok(None) => {}
             Ok(Some(guard)) => {

@@ -1,7 +1,8 @@
 //! The transaction APIs: InitProducerId with a transactional id, adding partitions and offsets, EndTxn, and the admin
 //! requests.
 
-use std::collections::BTreeSet;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::transactions::{ListFilter, TopicPartition, TransactionState};
 use coordinator::{OFFSETS_TOPIC, Producer};
@@ -16,6 +17,7 @@ use protocol::messages::add_partitions_to_txn_response::{
 use protocol::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
 use protocol::messages::*;
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use storage::{ProducerEntry, ProducerStates};
 
 use super::lists::ITEM_BYTES;
 use super::{Call, Handled};
@@ -343,6 +345,19 @@ pub(crate) fn list_transactions(
     Ok(Err((Box::new(UnfilteredList { to: call.cx.reply, response }), PatternMatch::new(pattern, ids))))
 }
 
+/// The memory of a producer in a response that is being built.
+const LISTED_PRODUCER_BYTES: usize = 128;
+
+/// `room` is the number of producers without an open transaction that the response may still list.
+// DIFFERS: Kafka's DescribeProducers lists every producer that has not expired. Zwirn lists all with an open transaction, and the highest
+// 130,000 or more of the others that a topic has in memory.
+fn listed_producers(producers: &ProducerStates, room: &Cell<usize>) -> BTreeMap<i64, ProducerEntry> {
+    let mut listed = BTreeMap::from_iter(producers.highest(room.get()));
+    room.set(room.get() - listed.len());
+    listed.extend(producers.open_transactions().map(|(_, id, entry)| (id, entry.clone())));
+    listed
+}
+
 pub(crate) fn describe_producers(
     call: &Call<'_>,
     body: &[u8],
@@ -356,6 +371,7 @@ pub(crate) fn describe_producers(
     if holds.hold_for_logs((call.cx, body), call.absent_replicas(named, replicas), replicas, &call.world) {
         return Ok(Reply::Later);
     }
+    let room = Cell::new(0);
     let describe = |topic: &str, partition: i32, may_read: bool| {
         let key = call.world.image.partition_key(topic, partition).filter(|_| may_read);
         let found = key.and_then(|key| replicas.get(key));
@@ -370,9 +386,9 @@ pub(crate) fn describe_producers(
             (Some(key), None) => (replicas.missing(key, false, call.world.image), None),
             (Some(_), Some(_)) => (ErrorCode::None, None),
         };
-        let entries = log.into_iter().flat_map(|log| log.producers().entries());
+        let entries = log.into_iter().flat_map(|log| listed_producers(log.producers(), &room));
         let active_producers = entries.map(|(id, entry)| ProducerState {
-            producer_id: *id,
+            producer_id: id,
             producer_epoch: i32::from(entry.epoch),
             last_sequence: entry.last_sequence(),
             last_timestamp: entry.last_timestamp,
@@ -390,6 +406,7 @@ pub(crate) fn describe_producers(
     };
     Ok(call.respond_with_list(&request.topics, &DescribeProducersResponse::default(), |topic, results| {
         let may_read = rights.may(Operation::Read, ResourceType::Topic, &topic.name);
+        room.set(call.world.memory.budget().buffer() / LISTED_PRODUCER_BYTES);
         // DIFFERS: DescribeProducers describes a partition once even if a topic's list repeats it. Kafka repeats it.
         let mut seen = BTreeSet::new();
         let distinct = topic.partition_indexes.iter().filter(|partition| seen.insert(**partition));

@@ -86,7 +86,8 @@ pub(super) struct PartitionCopy {
 
 /// Whether the cleaner may have dropped earlier records because of the records or markers from this offset on.
 fn has_cleaned_for(log: &Log, offset: Offset) -> bool {
-    let has_markers = log.producers().entries().values().any(|producer| producer.coordinator_epoch >= 0);
+    let has_markers = log.producers().has_forgotten()
+        || log.producers().entries().any(|(_, producer)| producer.coordinator_epoch >= 0);
     // A rebuild, or a copy from another replica, resets the cleaner's offset to the log start.
     offset < log.end_offset()
         && log.cleaned_upto().is_some_and(|upto| has_markers || upto <= log.log_start_offset() || upto > offset)

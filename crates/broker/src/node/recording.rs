@@ -152,7 +152,6 @@ impl Node {
     #[cold]
     fn survey(&mut self, now: Now) {
         self.replicas.sample_high_watermarks();
-        self.replicas.count_producers();
         self.gateway.survey(now);
         self.recorder.record_totals(now);
         self.announce(now);

@@ -242,6 +242,7 @@ impl Node {
         let call = call!(self, cx, now);
         match obstacle {
             Obstacle::Leader(request) => {
+                self.replicas.prepare_producers(request.batches(&frame), &call.world);
                 let held = RequestFrame { frame: &frame, body_at };
                 if !self.holds.hold_for_leader(
                     cx,

@@ -124,6 +124,7 @@ impl Replicas {
             self.upkeep.report_suspended_size_retention(&self.table, world.now);
         }
         self.upkeep.poll_producers(&mut self.table, world.now);
+        self.producer_memory.poll(&mut self.table, &self.dirs, self.upkeep.clock(), &mut self.outcomes, world);
     }
 
     /// Kafka applies retention to compacted logs whenever its cleaner is idle.

@@ -189,7 +189,7 @@ fn blocking_transaction(replica: &Replica) -> Option<EventKind> {
 
 fn partition_end(replica: &Replica) -> EventKind {
     let partition = &replica.partition;
-    let producers = partition.log().producers().entries().values().rev().take(PRODUCERS_MAX);
+    let producers = partition.log().producers().highest(PRODUCERS_MAX);
     EventKind::PartitionEnd {
         topic: partition.topic.clone(),
         partition: partition.key.partition,
@@ -197,6 +197,6 @@ fn partition_end(replica: &Replica) -> EventKind {
         high_watermark: partition.high_watermark().0,
         last_stable: partition.last_stable_offset().0,
         settled_end: replica.watermark_samples()[0].0,
-        markers_max: producers.filter(|producer| producer.coordinator_epoch >= 0).count() as i64,
+        markers_max: producers.filter(|(_, producer)| producer.coordinator_epoch >= 0).count() as i64,
     }
 }

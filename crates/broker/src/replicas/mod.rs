@@ -81,6 +81,7 @@ pub(crate) use following::fetchers::FetcherId;
 pub(crate) use following::responses::{EPOCHS_TAG, OffsetQuery, leader_start, log_start_tags};
 pub(crate) use following::sources::SourceRoute;
 pub(crate) use leading::handover::{HoldReason, LEADER_CHECK_MS, Probe};
+pub(crate) use leading::producer_memory::is_of_new_producer;
 pub(crate) use outcome::{Outcome, PeerRequest, replica_fetch};
 pub(crate) use purgatory::{
     AwaitedOffset, DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait, ResponsePosition,
@@ -107,6 +108,8 @@ pub(crate) enum Task {
     /// Another replica waits for these batches.
     ReadForRepair(ReplyTo, PartitionKey),
     Replay(PartitionKey),
+    /// The producers are those of the directory with this index.
+    Producers(usize),
     /// A client waits for the stray logs of the directories with these ids.
     ListStrays(ReplyTo, Vec<Uuid>),
 }
@@ -268,10 +271,6 @@ impl Replicas {
         untiered.filter(|p| !p.log().remote_head().is_empty()).map(|p| p.key)
     }
 
-    pub fn count_producers(&mut self) {
-        self.producer_memory = ProducerMemory::count(self.table.partitions());
-    }
-
     /// Marks a partition as changed, so that its waiting requests are checked again.
     pub fn touch(&mut self, key: PartitionKey) {
         self.purgatory.touch(key);
@@ -396,6 +395,10 @@ impl Replicas {
             (Task::Replay(key), Output::Replay(replay, step)) => {
                 self.repair.on_replay_step(key, replay, step, &mut repair_context!(self), world)
             }
+            (Task::Producers(dir), Output::Producers(work, result)) => {
+                let failures = self.producer_memory.on_work_done(dir, *work, result, &mut self.table, world.now);
+                self.handle_failures(failures, world);
+            }
             _ => unreachable!("the driver returns the output of the job that it was given"),
         }
     }
@@ -455,6 +458,7 @@ impl Replicas {
         if self.service.is_published() {
             at = at.min(self.upkeep.next_deadline()).min(self.dirs.space().next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
+            at = at.min(self.producer_memory.next_deadline());
             at = at.min(self.handovers.next_deadline()).min(self.isr.next_deadline());
             at = at.min(self.repair.next_deadline());
             at = at.min(self.pacer.next_deadline());

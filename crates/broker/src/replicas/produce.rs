@@ -18,9 +18,22 @@ use crate::effect::WriteId;
 
 impl Replicas {
     /// This is the fast path of [`Replicas::hold_reason`].
-    pub fn accepts_appends(&self, key: PartitionKey) -> bool {
+    pub fn accepts_append(&self, key: PartitionKey, batch: &[u8], world: &World<'_>) -> bool {
         !self.handovers.is_draining()
-            && self.table.get(key).is_some_and(|r| r.partition.is_leader() && !r.is_congested())
+            && self.table.get(key).is_some_and(|r| {
+                r.partition.is_leader()
+                    && !r.is_congested()
+                    && !self.producer_memory.delays(r.partition.log(), batch, world.memory)
+            })
+    }
+
+    /// Recalls the forgotten producers of these batches, and makes room for the new ones.
+    pub fn prepare_producers<'a>(
+        &mut self,
+        batches: impl Iterator<Item = (PartitionKey, &'a [u8])>,
+        world: &World<'_>,
+    ) {
+        self.producer_memory.prepare_for(batches, &self.table, &self.dirs, &mut self.outcomes, world);
     }
 
     pub fn is_congested(&self, key: PartitionKey) -> bool {
@@ -29,7 +42,11 @@ impl Replicas {
 
     /// Returns why a request should wait before its append.
     pub fn hold_reason(&self, key: PartitionKey, world: &World<'_>) -> Option<HoldReason> {
-        self.handovers.hold_reason(key, &self.table, world).filter(|_| self.service.is_published())
+        let for_producers = || self.producer_memory.is_awaited(key).then_some(HoldReason::Congestion);
+        self.handovers
+            .hold_reason(key, &self.table, world)
+            .or_else(for_producers)
+            .filter(|_| self.service.is_published())
     }
 
     pub fn check_leader(&mut self, key: PartitionKey, world: &World<'_>) {

@@ -98,28 +98,46 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
+/// The [`crc32c`] of bytes that come in pieces.
+pub struct Crc32c(crc_fast::Digest);
+
+impl Default for Crc32c {
+    fn default() -> Self {
+        Crc32c(crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi))
+    }
+}
+
+impl Crc32c {
+    pub fn add(&mut self, piece: &[u8]) {
+        self.0.update(piece);
+    }
+
+    pub fn value(&self) -> u32 {
+        self.0.finalize() as u32
+    }
+}
+
 /// Verifies the checksum of a batch of format 2 that is read in pieces.
 pub struct BatchChecksum {
-    digest: crc_fast::Digest,
+    crc: Crc32c,
     /// The checksum does not cover the beginning of the header.
     skipped_bytes_left: usize,
 }
 
 impl Default for BatchChecksum {
     fn default() -> Self {
-        let digest = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
-        BatchChecksum { digest, skipped_bytes_left: header::ATTRIBUTES_AT }
+        BatchChecksum { crc: Crc32c::default(), skipped_bytes_left: header::ATTRIBUTES_AT }
     }
 }
 
 impl BatchChecksum {
     pub fn add(&mut self, piece: &[u8]) {
-        self.digest.update(piece.get(self.skipped_bytes_left..).unwrap_or_default());
+        self.crc.add(piece.get(self.skipped_bytes_left..).unwrap_or_default());
         self.skipped_bytes_left = self.skipped_bytes_left.saturating_sub(piece.len());
     }
 
     pub fn matches(&self, header: &BatchHeader) -> bool {
-        self.digest.finalize() == u64::from(header.crc)
+        self.crc.value() == header.crc
     }
 }
 

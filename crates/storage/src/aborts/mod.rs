@@ -128,7 +128,7 @@ impl Log {
                 cache: self.cold_aborts.cache.get_or_init(Arc::default).clone(),
             },
             unwritten: self.unwritten_aborts.clone(),
-            stale: self.stale_offsets().map(|offsets| StaleProducers::new(offsets, &self.producers)),
+            stale: self.stale_offsets().map(|repaired| StaleProducers { repaired, producers: self.producers.clone() }),
             unrepairable: self.unrepairable_offsets(),
             ..AbortSearch::default()
         }
@@ -233,25 +233,21 @@ pub(crate) struct Aborts {
 }
 
 /// While a replay is pending, the last stable offset may have passed an open transaction among the repaired offsets.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct StaleProducers {
     repaired: Range<Offset>,
-    /// The producers that have written behind those offsets, and have no open transaction.
-    idle: BTreeSet<i64>,
+    producers: ProducerStates,
 }
 
 impl StaleProducers {
-    fn new(repaired: Range<Offset>, producers: &ProducerStates) -> StaleProducers {
-        let is_idle = |entry: &ProducerEntry| {
-            let has_written = entry.batches.back().is_some_and(|batch| batch.last_offset >= repaired.end);
+    /// A transaction has ended if its producer has written behind those offsets, and has no open one.
+    fn may_be_open(&self, txn: &Transaction) -> bool {
+        let is_idle = |entry: ProducerEntry| {
+            let has_written = entry.batches.back().is_some_and(|batch| batch.last_offset >= self.repaired.end);
             has_written && entry.current_txn_first_offset.is_none()
         };
-        let idle = producers.entries().iter().filter(|(_, entry)| is_idle(entry)).map(|(id, _)| *id).collect();
-        StaleProducers { repaired, idle }
-    }
-
-    fn may_be_open(&self, txn: &Transaction) -> bool {
-        self.repaired.contains(&txn.first.offset) && !self.idle.contains(&txn.producer_id)
+        self.repaired.contains(&txn.first.offset)
+            && !self.producers.find(txn.producer_id).is_ok_and(|entry| entry.is_some_and(is_idle))
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use super::swap::{Step, Swap};
 use crate::checkpoint::is_full;
-use crate::disk::{Disk, DiskRef, NameFilter, Receipt};
+use crate::disk::{Content, Disk, DiskRef, NameFilter, Receipt};
 use crate::disposal::Permit;
 use crate::free_space;
 use crate::log::StorageError;
@@ -18,6 +18,12 @@ use crate::writes::{SegmentFile, WriteQueue};
 /// The limit of changes for one run of a worker, because other work waits for that worker.
 const CHANGES_PER_RUN: usize = 256;
 
+pub(super) enum Replacement {
+    Unsynced(Content),
+    /// A caller waits for the file.
+    Synced(Vec<u8>, Receipt),
+}
+
 pub(super) enum Change {
     Rename {
         from: PathBuf,
@@ -26,9 +32,7 @@ pub(super) enum Change {
     },
     Replace {
         path: PathBuf,
-        bytes: Vec<u8>,
-        /// The file is synced if a caller waits for it.
-        receipt: Option<Receipt>,
+        with: Replacement,
     },
     RemoveFile(PathBuf, Permit),
     RemoveDir(PathBuf, Permit),
@@ -104,8 +108,8 @@ impl Change {
     fn execute(&self, disk: &dyn Disk) -> io::Result<()> {
         match self {
             Change::Rename { from, to, permit } => disk.rename_later(from, to, *permit).map_err(rename_error),
-            Change::Replace { path, bytes, receipt: None } => disk.replace_later(path, bytes.clone()),
-            Change::Replace { path, bytes, receipt: Some(receipt) } => {
+            Change::Replace { path, with: Replacement::Unsynced(content) } => disk.stream_later(path, content.clone()),
+            Change::Replace { path, with: Replacement::Synced(bytes, receipt) } => {
                 disk.store_later(path, bytes.clone(), receipt.clone())
             }
             Change::RemoveFile(path, permit) => disk.remove_file_later(path, *permit),

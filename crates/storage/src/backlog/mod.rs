@@ -14,10 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::FlushWork;
-use crate::disk::{DirEntry, Disk, DiskRef, FileRef, NameFilter, OpenMode, Receipt, write_through_tmp};
+use crate::disk::{
+    Content, DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode, Receipt, write_through_tmp,
+};
 use crate::disposal::Permit;
-use lane::Change;
 pub(crate) use lane::Lane;
+use lane::{Change, Replacement};
 pub(crate) use swap::CopiedLog;
 pub use swap::{OriginalLog, Swap};
 
@@ -129,10 +131,10 @@ impl Disk for Backlog {
         self.disk.sync_dir(path)
     }
 
-    fn write_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fn stream_atomically(&self, path: &Path, fill: &dyn Fn(&dyn DiskFile) -> io::Result<()>) -> io::Result<()> {
         // A pending replacement uses the same temporary file.
         self.lane(path).settle(path)?;
-        write_through_tmp(self, path, bytes)
+        write_through_tmp(self, path, fill)
     }
 
     fn set_read_only(&self, path: &Path) -> io::Result<()> {
@@ -199,13 +201,13 @@ impl Disk for Backlog {
         Ok(())
     }
 
-    fn replace_later(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
-        self.put(Change::Replace { path: path.to_owned(), bytes, receipt: None });
+    fn stream_later(&self, path: &Path, content: Content) -> io::Result<()> {
+        self.put(Change::Replace { path: path.to_owned(), with: Replacement::Unsynced(content) });
         Ok(())
     }
 
     fn store_later(&self, path: &Path, bytes: Vec<u8>, receipt: Receipt) -> io::Result<()> {
-        self.put(Change::Replace { path: path.to_owned(), bytes, receipt: Some(receipt) });
+        self.put(Change::Replace { path: path.to_owned(), with: Replacement::Synced(bytes, receipt) });
         Ok(())
     }
 

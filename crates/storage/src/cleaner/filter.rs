@@ -1,8 +1,6 @@
 //! Decides which records of a batch are retained, and which batches are retained even when empty
 //! (`Cleaner.cleanInto`).
 
-use std::collections::BTreeMap;
-
 use protocol::Offset;
 use protocol::records::{
     Batch, BatchHeader, ControlRecordType, Record, RecordError, RecordIter, Scratch, retain, retain_empty,
@@ -11,22 +9,14 @@ use protocol::records::{
 use super::map::OffsetMap;
 use super::transactions::Transactions;
 use crate::placeholder::is_placeholder;
+use crate::producers::ProducerStates;
 use crate::txn_index::AbortedTxn;
 use crate::unpacking::with_records;
-
-/// A producer's last batch. It must be retained, or the producer's next batch would be out of
-/// sequence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProducerLastBatch {
-    /// `None` if only markers of the producer remain.
-    pub data_offset: Option<Offset>,
-    pub epoch: i16,
-}
 
 /// The parameters that stay constant during a pass.
 #[derive(Default)]
 pub(super) struct PassParams {
-    pub producers: BTreeMap<i64, ProducerLastBatch>,
+    pub producers: ProducerStates,
     /// The end of the range that this pass may clean. The batch that ends there is retained, even
     /// if it is empty, so that its last offset survives.
     // DIFFERS: Kafka 4.4 keeps the header of an emptied batch only if the batch ends at the high watermark. Zwirn, like
@@ -142,13 +132,16 @@ impl PassParams {
         !self.keeps_tombstones && self.own_horizon_ms(header).is_some_and(|horizon| horizon <= now_ms)
     }
 
+    /// A producer's last batch must be retained, or its next batch would be out of sequence on a new replica.
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {
-        let Some(last) = self.producers.get(&header.producer_id).filter(|_| header.has_producer_id()) else {
-            return false;
+        let producer = match header.has_producer_id().then(|| self.producers.find(header.producer_id)) {
+            Some(Ok(Some(producer))) => producer,
+            Some(Err(_)) => return true,
+            _ => return false,
         };
-        match last.data_offset {
+        match producer.batches.back().map(|batch| batch.last_offset).filter(|offset| offset.is_known()) {
             Some(offset) => header.last_offset() == offset,
-            None => header.is_control() && header.producer_epoch == last.epoch,
+            None => header.is_control() && header.producer_epoch == producer.epoch,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use protocol::Offset;
 use protocol::time::Now;
 
-use super::filter::{PassParams, ProducerLastBatch};
+use super::filter::PassParams;
 use super::work::{CleanLimits, CleanWork, RewrittenGroup, Source};
 use crate::Log;
 use crate::disposal::{self, SideFiles};
@@ -162,10 +162,6 @@ impl Log {
     pub fn begin_cleaning(&mut self, range: &Cleanable, limits: CleanLimits, now: Now) -> CleanWork {
         self.cancel_cleaning();
         self.cleaned_upto = Some(range.first_dirty);
-        let last = |(id, entry): (&i64, &crate::ProducerEntry)| {
-            let data_offset = entry.batches.back().map(|batch| batch.last_offset).filter(|offset| offset.is_known());
-            (*id, ProducerLastBatch { data_offset, epoch: entry.epoch })
-        };
         let cancelled = Arc::default();
         self.cleaning = Some(Arc::clone(&cancelled));
         let source = |segment: &Segment| Source { base: segment.base_offset, from: 0, size: segment.size };
@@ -176,7 +172,7 @@ impl Log {
             config: self.config.clone(),
             limits,
             params: PassParams {
-                producers: self.producers.entries().iter().map(last).collect(),
+                producers: self.producers.clone(),
                 upper_bound: range.first_uncleanable,
                 now_ms: now.wall_ms,
                 delete_retention_ms: self.config.delete_retention_ms,

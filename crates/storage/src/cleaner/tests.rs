@@ -201,7 +201,7 @@ fn the_latest_record_of_each_key_keeps_its_offset() {
     log.close().expect("closes");
     let mut again = open(disk, Evidence::Unknown);
     assert_eq!(records(&mut again), after);
-    assert_eq!(again.producers().entries()[&7].batches.back().map(|b| b.last_sequence), Some(239));
+    assert_eq!(again.producers().get(7).unwrap().batches.back().map(|b| b.last_sequence), Some(239));
 }
 
 #[test]
@@ -527,7 +527,7 @@ fn a_crash_at_any_step_leaves_a_complete_log() {
         log.clear_damage().expect("memory");
         assert_eq!(latest(&records(&mut log)), before, "killed at step {step}");
         assert_eq!(log.end_offset(), Offset(241), "killed at step {step}");
-        assert_eq!(log.producers().entries()[&7].batches.back().map(|b| b.last_sequence), Some(239));
+        assert_eq!(log.producers().get(7).unwrap().batches.back().map(|b| b.last_sequence), Some(239));
         let names: Vec<String> =
             disk.read_dir(Path::new(DIR)).expect("memory").into_iter().map(|entry| entry.name).collect();
         let is_temporary = |name: &String| [".cleaned", ".swap", ".deleted"].iter().any(|s| name.ends_with(s));

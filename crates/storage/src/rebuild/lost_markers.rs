@@ -199,8 +199,7 @@ impl LostMarkerSearch {
                 continue;
             };
             for id in undecided {
-                let first_offset = states.entries().get(&id).and_then(|entry| entry.current_txn_first_offset);
-                self.commit_before(id, first_offset.unwrap_or(offset));
+                self.commit_before(id, states.open_transaction_start(id).unwrap_or(offset));
             }
         }
     }

@@ -62,6 +62,8 @@ struct Target {
     next_base: Option<Offset>,
     /// The log's present state. Only the step that reaches the end of the segment has it.
     live: Option<ProducerStates>,
+    /// The producers in which that state differs from the complete replay.
+    wrong: Vec<i64>,
 }
 
 pub struct ProducerReplay {
@@ -160,7 +162,9 @@ impl Log {
     pub fn continue_replay(&mut self, replay: &mut ProducerReplay, step: ReplayStep) -> Result<bool, StorageError> {
         let is_current = Arc::ptr_eq(&replay.generation, self.generation())
             && self.stale_offsets().as_ref() == Some(&replay.repaired);
-        match step {
+        // A producer that has written since the last step may be forgotten by now, and the replay would undo that write.
+        let has_same_file = replay.target.live.as_ref().is_none_or(|live| self.producers.has_file_of(live));
+        match if step == ReplayStep::Complete && !has_same_file { ReplayStep::Advanced } else { step } {
             _ if !is_current => {}
             ReplayStep::Advanced | ReplayStep::Unwritten => {
                 let base = replay.target.base;
@@ -169,8 +173,8 @@ impl Log {
                 let size = u64::from(segment.size);
                 let is_last_step = size.saturating_sub(replay.at) <= STEP_BYTES;
                 let is_written = base < self.first_unsealed() || !self.has_queued_writes();
-                replay.target =
-                    Target { base, size, is_written, next_base, live: is_last_step.then(|| self.producers.clone()) };
+                let live = is_last_step.then(|| self.producers.clone());
+                replay.target = Target { base, size, is_written, next_base, live, wrong: Vec::new() };
                 return Ok(true);
             }
             ReplayStep::Damaged(base) => self.note_damage(base, "cannot be replayed"),
@@ -191,7 +195,7 @@ impl Log {
             self.active_aborts.list.splice(0..0, replayed.copied());
             self.active_aborts.trim();
         }
-        if !self.producers.correct(before, &replay.states, replay.start) {
+        if !self.producers.correct(before, &replay.states, &replay.target.wrong) {
             return Ok(());
         }
         // The next start must not load an older snapshot.
@@ -270,15 +274,20 @@ impl ProducerReplay {
             _ if self.at < size => Ok(ReplayStep::Advanced),
             Some(next_base) => self.finish_segment(next_base),
             None => {
-                let Some(live) = self.target.live.clone() else { return Ok(ReplayStep::Advanced) };
+                let Some(live) = self.whole_live_state()? else { return Ok(ReplayStep::Advanced) };
                 self.adopt_lost_batches(&live);
                 // The cleaner passes no open transaction.
                 if self.is_compacted && self.gap_end > self.start {
                     self.states.adopt_as_ended(&live, self.start);
                 }
+                self.target.wrong = live.wrong_producers(&self.states, self.start);
                 Ok(ReplayStep::Complete)
             }
         }
+    }
+
+    fn whole_live_state(&self) -> io::Result<Option<ProducerStates>> {
+        self.target.live.as_ref().map(ProducerStates::recall_all).transpose()
     }
 
     fn note_lost(&mut self, offsets: Range<Offset>) {
@@ -330,8 +339,8 @@ impl ProducerReplay {
     fn adopt_lost_batches(&mut self, earlier: &ProducerStates) {
         self.lost.iter().for_each(|lost| self.states.adopt_lost_batches(earlier, lost));
         // A compacted log can lose a marker unnoticed.
-        for (id, _) in earlier.entries().iter().filter(|(_, entry)| entry.current_txn_first_offset.is_none()) {
-            self.states.end_without_marker(*id, |first| first < self.gap_end);
+        for (id, _) in earlier.entries().filter(|(_, entry)| entry.current_txn_first_offset.is_none()) {
+            self.states.end_without_marker(id, |first| first < self.gap_end);
         }
     }
 
@@ -345,14 +354,14 @@ impl ProducerReplay {
         }
         stored.iter().for_each(|stored| self.adopt_lost_batches(stored));
         let agrees = stored.is_some_and(|stored| stored.agrees_with(&self.states, self.expired_before_ms));
-        let is_right = |live: &ProducerStates| live.may_follow(&self.states, &self.repaired, self.expired_before_ms);
-        if agrees && next_base >= self.repaired.end && self.target.live.as_ref().is_some_and(is_right) {
+        let is_right = |live: ProducerStates| live.may_follow(&self.states, &self.repaired, self.expired_before_ms);
+        if agrees && next_base >= self.repaired.end && self.whole_live_state()?.is_some_and(is_right) {
             return Ok(ReplayStep::Unneeded);
         }
         let has_file = || self.disk.exists(&self.dir.join(file_name(next_base, "snapshot")));
         if !agrees && (is_worth_writing(&self.states, self.target.size) || has_file()) {
-            let (path, bytes) = self.states.snapshot(&self.dir);
-            self.disk.write_atomically(&path, &bytes)?;
+            self.disk
+                .stream_atomically(&self.states.snapshot_path(&self.dir), &*self.states.clone().into_snapshot())?;
         }
         (self.target, self.at) = (Target { base: next_base, ..Target::default() }, 0);
         Ok(ReplayStep::Advanced)

@@ -95,19 +95,29 @@ impl Log {
         Ok(log)
     }
 
-    /// Opens these logs on up to `threads` threads, and returns them in the same order.
+    /// Opens these logs on up to `threads` threads, and returns them in the same order. Once their producers take
+    /// `producer_bytes_max`, the remaining logs forget their idle ones.
     pub fn open_all(
         disk: &DiskRef,
         logs: &[(PathBuf, OpenOptions)],
         config: &LogConfig,
         threads: usize,
+        producer_bytes_max: usize,
     ) -> Vec<Result<Box<Log>, StorageError>> {
         let (next, opened) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        let (producer_bytes, forgotten) = (AtomicUsize::new(0), Mutex::new(None));
         disk.run_on_threads(threads.min(logs.len()), &|| {
             while let index = next.fetch_add(1, Ordering::Relaxed)
                 && let Some((dir, options)) = logs.get(index)
             {
-                let log = Log::open(disk.clone(), dir, config.clone(), options).map(Box::new);
+                let mut log = Log::open(disk.clone(), dir, config.clone(), options).map(Box::new);
+                if let Ok(log) = &mut log
+                    && let bytes = log.producer_bytes()
+                    && producer_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > producer_bytes_max
+                {
+                    let root = dir.parent().unwrap_or(dir);
+                    log.forget_idle_now(&mut forgotten.lock().expect("not poisoned"), root, options.now);
+                }
                 opened.lock().expect("not poisoned").insert(index, log);
             }
         });

@@ -1,17 +1,18 @@
-//! Rebuilds the producer state from a snapshot and the batches after it.
+//! Rebuilds the producer state from a snapshot and the batches after it, and moves idle producers between the memory and the disk.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 use protocol::Offset;
 use protocol::time::Now;
 
 use crate::disposal::SideFiles;
 use crate::placeholder::is_thinned;
-use crate::producers::ProducerStates;
+use crate::producers::{Forgetting, ForgottenFile, ProducerStates, Recall};
 use crate::segment::{base_of, file_name};
-use crate::{AbortedTxn, Log, txn_index};
+use crate::{AbortedTxn, Log, StorageError, txn_index};
 
 /// The search for batches that a client may retry goes backwards in at most this many steps.
 const SEARCH_STEPS: usize = 32;
@@ -36,7 +37,7 @@ impl Log {
             match loaded.filter(|states| !is_foreign(states)) {
                 Some(loaded) => {
                     states = loaded;
-                    states.expire(now.wall_ms, self.config.producer_expiration_ms);
+                    states.expire(self.producers_expired_before(now));
                     break;
                 }
                 // A snapshot that is damaged or beyond the log end must go, because later appends
@@ -47,10 +48,60 @@ impl Log {
         }
         self.snapshot_bytes = self.size;
         self.held_snapshot = None;
-        self.producers = states;
+        let had_forgotten = std::mem::replace(&mut self.producers, states).has_forgotten();
         self.restore_recent_batches()?;
         self.begin_abort_replay();
-        self.replay_producers()
+        self.replay_producers()?;
+        self.producers.pack_all();
+        if had_forgotten {
+            self.forget_idle_now(&mut None, &dir, now);
+        }
+        Ok(())
+    }
+
+    /// A producer whose last timestamp is below this has expired.
+    pub(crate) fn producers_expired_before(&self, now: Now) -> i64 {
+        now.wall_ms.saturating_sub(self.config.producer_expiration_ms).saturating_add(1)
+    }
+
+    /// Forgets all packed producers on the calling thread. If there is no `file` yet, it is created in `dir`.
+    pub(crate) fn forget_idle_now(&mut self, file: &mut Option<ForgottenFile>, dir: &Path, now: Now) {
+        let Some(mut work) = self.begin_forgetting(i64::MAX, now) else { return };
+        let opened = file.take().map_or_else(|| ForgottenFile::create(&*self.disk, dir), Ok);
+        match opened.and_then(|opened| work.run(file.insert(opened))) {
+            Ok(()) => self.producers.finish_forgetting(work),
+            Err(error) => tracing::warn!(dir = %dir.display(), %error, "idle producers cannot be moved to the disk"),
+        }
+    }
+
+    /// Frees what needs no disk: it packs idle producers, and drops the verifications that no transaction can still use.
+    pub fn shrink_producers(&mut self, transaction_ms_max: i64, now: Now) {
+        self.producers.pack_idle();
+        self.producers.trim_recalled();
+        self.verifications.expire(now.wall_ms, transaction_ms_max);
+    }
+
+    /// The group coordinator appends offset commits, and cannot wait for a recall of the epoch that fences them.
+    pub fn may_forget_producers(&self) -> bool {
+        let name = self.dir.file_name().map(|name| name.as_encoded_bytes());
+        !name.is_some_and(|name| name.starts_with(b"__consumer_offsets-"))
+    }
+
+    /// Selects the packed producers that have been idle since the monotonic time `idle_ms`, or longer.
+    pub fn begin_forgetting(&self, idle_ms: i64, now: Now) -> Option<Forgetting> {
+        let work = || self.producers.begin_forgetting(idle_ms, self.producers_expired_before(now));
+        self.may_forget_producers().then(work).flatten()
+    }
+
+    /// The work may have failed, or be outdated.
+    pub fn finish_forgetting(&mut self, work: Forgetting) -> Result<(), StorageError> {
+        self.producers.finish_forgetting(work);
+        // A large snapshot would keep the blocks in memory.
+        if self.held_snapshot_bytes() > 2 * self.producers.memory_bytes() { self.write_held_snapshot() } else { Ok(()) }
+    }
+
+    pub fn finish_recall(&mut self, recall: Recall) -> Result<(), StorageError> {
+        self.producers.finish_recall(recall).map_err(|error| self.failed(error))
     }
 
     // DIFFERS: After a restart Kafka knows only the last batch of each producer, because a snapshot
@@ -76,7 +127,7 @@ impl Log {
     /// Searches a segment backwards, and returns how many steps are left for the one before it.
     fn restore_batches_of(&mut self, base: Offset, mut steps_left: usize) -> io::Result<usize> {
         let end = self.producers.end_offset;
-        let last = self.producers.entries().values().filter_map(|e| e.batches.back()).map(|b| b.last_offset).max();
+        let last = self.producers.entries().filter_map(|(_, e)| e.batches.back().map(|b| b.last_offset)).max();
         let is_whole = self.segment_end(base) < end;
         let segment = self.segments.get_mut(&base).expect("a base offset of this log");
         let mut until = if is_whole { segment.size } else { segment.position_of(end)? };
@@ -196,7 +247,7 @@ impl LostMarkers {
 
 /// A snapshot that names offsets at or beyond its own belongs to another log.
 fn is_foreign(states: &ProducerStates) -> bool {
-    states.entries().values().any(|entry| {
+    states.entries().any(|(_, entry)| {
         let last_offset = entry.batches.back().map(|batch| batch.last_offset);
         last_offset.max(entry.current_txn_first_offset) >= Some(states.end_offset)
     })

@@ -347,6 +347,6 @@ fn a_damaged_length_does_not_hide_later_producers_from_a_replay() {
         log.flush_now().expect("memory");
         disk.flip_bits(&log.segment_path(Offset(0)), 11, mask);
         log.recover_producers(Offset(0), NOW).expect("memory");
-        assert!([1, 2].iter().all(|id| log.producers().entries().contains_key(id)), "{mask:#x}");
+        assert!([1, 2].iter().all(|id| log.producers().get(*id).is_some()), "{mask:#x}");
     }
 }

@@ -52,7 +52,7 @@ fn producers_outlive_their_segments_although_the_rolls_have_skipped_their_snapsh
     add_producers(&mut log, 1_000);
     append_weekly(&mut log, 1..5);
     log.set_log_start(log.end_offset() - 1, NOW).and_then(|()| log.poll(NOW)).expect("memory");
-    assert_eq!(open(&disk.copy(), &LogConfig::default(), Evidence::SameBoot).producers.entries().len(), 1_000);
+    assert_eq!(open(&disk.copy(), &LogConfig::default(), Evidence::SameBoot).producers.entries().count(), 1_000);
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_queued_snapshot_counts_towards_the_queue() {
     let directory = DirectoryWrites::new(&Backlog::new(Arc::new(disk), &[]), Path::new("/logs"), 0);
     log.defer_writes(&directory, PartitionKey::new(Uuid::ZERO, 0));
     log.roll(log.end_offset(), NOW).expect("memory");
-    assert_eq!(directory.queued_bytes(), log.producers.snapshot_len());
+    assert_eq!(directory.queued_bytes(), log.producers.copy_bytes() as u64);
     directory.take_work(false).run();
     assert_eq!(directory.queued_bytes(), 0);
 }
@@ -99,7 +99,8 @@ fn an_interim_snapshot_is_held_encoded_and_only_while_producers_may_retry() {
     add_producers(&mut log, 100);
     log.append_as_leader(&batch(-1, -1, 1, 16 << 20), LeaderEpoch(0), CLIENT, NOW).expect("memory");
     log.poll(NOW).expect("memory");
-    assert_eq!((log.held_snapshot_bytes() as u64, snapshots(&disk).len()), (log.producers.snapshot_len(), 0));
+    assert!((1..log.producers.snapshot_len()).contains(&(log.held_snapshot_bytes() as u64)));
+    assert_eq!(snapshots(&disk).len(), 0);
     log.poll(Now { mono_ms: 600_000, ..NOW }).expect("memory");
     assert_eq!((log.held_snapshot_bytes(), snapshots(&disk).len()), (0, 1));
 }

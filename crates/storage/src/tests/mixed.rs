@@ -233,7 +233,7 @@ fn run_mixed_operations(seed: u64) {
                 assert!((start..=first).contains(&stable), "seed {seed} step {step}: {stable} instead of {first}");
                 model.open_from = log.producers.first_unstable_offset().map(|_| stable);
                 model.unstable.retain(|offset| *offset >= start);
-                match log.producers.entries().get(&7).map(|entry| entry.last_sequence()) {
+                match log.producers.get(7).map(|entry| entry.last_sequence()) {
                     None => {}
                     // Only the producer's marker remains.
                     Some(-1) => sequence = 0,

@@ -46,8 +46,7 @@ fn a_crash_leaves_a_replica_before_or_behind_remote_storage_and_never_between() 
             let mut log = open(&disk, &tiered(1 << 20), if seed > 0 { Evidence::Unknown } else { Evidence::SameBoot });
             log.recover_remote_head();
             let is_before = log.end_offset() <= Offset(own_end) && (log.size > 0 || log.has_unknown_end());
-            let is_behind =
-                log.remote_head() == (Offset(start)..Offset(9)) && log.producers().entries().contains_key(&7);
+            let is_behind = log.remote_head() == (Offset(start)..Offset(9)) && log.producers().get(7).is_some();
             assert!(is_before || is_behind, "offsets {start} to {own_end}, seed {seed}, {operations} operations");
             if is_complete {
                 assert!(is_behind || seed > 0);

@@ -9,7 +9,7 @@ use protocol::Offset;
 
 use super::lock;
 use crate::Payload;
-use crate::disk::{Disk, DiskFile, FileRef, OpenMode};
+use crate::disk::{Content, Disk, DiskFile, FileRef, OpenMode};
 use crate::disposal::{self, Deletion, SideFiles};
 use crate::txn_index::{self, AbortedTxn};
 
@@ -169,7 +169,8 @@ pub(crate) enum Write {
     /// A producer snapshot goes to the backlog only after the aborted transactions that it covers are written.
     Snapshot {
         path: PathBuf,
-        bytes: Vec<u8>,
+        content: Content,
+        memory_bytes: usize,
     },
     /// The earlier writes have sealed the segments below the active one and created that.
     RollDone(Arc<OnceLock<()>>),
@@ -188,7 +189,7 @@ impl Write {
             Write::ResizeIndex { path, keep, len } => disk.resize_side_file(path, *keep, *len),
             Write::Abort { path, txn } => txn_index::append(disk, path, txn),
             Write::CreateMark(path) => disk.create_side_file(path).map(drop),
-            Write::Snapshot { path, bytes } => backlog.replace_later(path, bytes.clone()),
+            Write::Snapshot { path, content, .. } => backlog.stream_later(path, content.clone()),
             Write::RollDone(done) => {
                 done.get_or_init(|| ());
                 Ok(())
@@ -214,7 +215,7 @@ impl Write {
     pub fn queued_bytes(&self) -> u64 {
         match self {
             Write::Records(records) => records.len,
-            Write::Snapshot { bytes, .. } => bytes.len() as u64,
+            Write::Snapshot { memory_bytes, .. } => *memory_bytes as u64,
             _ => 0,
         }
     }

@@ -120,8 +120,9 @@ impl UnclaimedLogs {
             logs.push((path, checkpoints.open_options(&id, evidence, recovery_point, world.now)));
             names.push((id, is_future));
         }
-        let opened =
-            Log::open_all(dirs.disk(), &logs, &log_config, world.config.num_recovery_threads_per_data_dir as usize);
+        let threads = world.config.num_recovery_threads_per_data_dir as usize;
+        let producer_bytes_max = world.memory.budget().total() / 4 / dirs.len();
+        let opened = Log::open_all(dirs.disk(), &logs, &log_config, threads, producer_bytes_max);
         for (((id, is_future), (path, options)), result) in names.into_iter().zip(logs).zip(opened) {
             let stored = StoredLog {
                 dir: index,

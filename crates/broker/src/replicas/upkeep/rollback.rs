@@ -233,7 +233,7 @@ impl RollbackGuard {
             Some(LogSummary {
                 partition: PartitionKey::new(log.topic_id()?, number),
                 leader_epoch: log.latest_epoch().unwrap_or(LeaderEpoch::NONE),
-                producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
+                producer_id: log.producers().highest_id().unwrap_or(-1),
             })
         });
         if !self.has_lost_metadata || service.was_published() {

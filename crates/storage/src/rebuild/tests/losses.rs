@@ -112,7 +112,7 @@ fn transactions_keep_their_outcomes_on_every_replica_when_their_markers_are_lost
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut pair = transactional_pair(&mut rng, seed % 4 == 0);
         let (expected, end) = (pair[0].outcomes(), pair[0].log.end_offset());
-        let producers = pair[0].log.producers.entries().clone();
+        let producers = Vec::from_iter(pair[0].log.producers.entries());
         let mut markers: Vec<_> = pair[0].batches().into_iter().filter(|(_, marker)| marker.is_some()).collect();
         let mut files = pair[0].sealed_files();
         rng.shuffle(&mut markers);
@@ -142,7 +142,7 @@ fn transactions_keep_their_outcomes_on_every_replica_when_their_markers_are_lost
             assert_eq!(replica.log.last_stable_offset(end), end, "seed {seed}");
         }
         for (id, before) in producers {
-            let sequence = pair[0].log.producers.entries().get(&id).map(|entry| entry.last_sequence());
+            let sequence = pair[0].log.producers.get(id).map(|entry| entry.last_sequence());
             assert_eq!(sequence, Some(before.last_sequence()), "seed {seed}: the producer can continue");
         }
         pair[0].compact(at(0));

@@ -143,7 +143,7 @@ fn beside(dir: &Path, name: &str, len: u64, log_end: i64, report: &mut Report) {
         None => report.repair(name, "is damaged: producers' states are replayed from the log"),
         // Only a snapshot at the log end, as a clean shutdown writes it, shows the current state.
         Some(states) if end == log_end => {
-            let open = states.entries().values().filter_map(|entry| entry.current_txn_first_offset).min();
+            let open = states.first_unstable_offset();
             if let Some(from) = open {
                 report.note(
                     "open transaction",
