@@ -138,6 +138,10 @@ impl ClientKey {
         self.0
     }
 
+    pub(crate) fn from_number(number: u64) -> ClientKey {
+        ClientKey(number)
+    }
+
     pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
         ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
     }

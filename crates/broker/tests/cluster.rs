@@ -54,6 +54,8 @@ mod fetchers;
 mod flushes;
 #[path = "cluster/full_disks.rs"]
 mod full_disks;
+#[path = "cluster/full_ledger.rs"]
+mod full_ledger;
 #[path = "cluster/group_limits.rs"]
 mod group_limits;
 #[path = "cluster/handover.rs"]

@@ -31,10 +31,6 @@ pub trait ClusterView {
     fn offset_extension_ms(&self, _topic: &str) -> i64 {
         0
     }
-    /// The memory that such offsets may take in one shard.
-    fn overdue_offsets_bytes_max(&self) -> usize {
-        0
-    }
 }
 
 /// The settings that can be configured per group.

@@ -11,7 +11,7 @@ use protocol::wire::Uuid;
 use crate::config::GroupConfig;
 use crate::consumer::RegexQuery;
 use crate::events::{RebalanceEvent, ShardEvent};
-use crate::footprint::{ChangedGroups, Footprint};
+use crate::footprint::{ChangedGroups, NOBODY, key_of};
 use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
@@ -119,7 +119,7 @@ impl OnCommit {
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
     pub key: u64,
-    /// Whether it has memory for a new target assignment. If not, its group keeps the old one.
+    /// Whether it has memory for a new target assignment. If not, its group gets none that has more partitions.
     pub may_assign: bool,
     /// Whether it may begin another operation at the share coordinators.
     pub may_operate: bool,
@@ -129,7 +129,7 @@ pub struct Sender {
 
 impl Sender {
     /// Timers have no client.
-    pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true, may_operate: true, request_bytes: 0 };
+    pub(crate) const NOBODY: Sender = Sender { key: NOBODY, may_assign: true, may_operate: true, request_bytes: 0 };
 }
 
 /// A smaller write or response counts for its sender only while more than [`FEW_WAITING`] wait.
@@ -156,7 +156,8 @@ pub(crate) struct Context {
     outputs: Vec<Output<Response>>,
     events: Vec<ShardEvent>,
     rng: fastrand::Rng,
-    writes: BTreeMap<Ticket, OnCommit>,
+    /// Each write has the key of its sender.
+    writes: BTreeMap<Ticket, (u64, OnCommit)>,
     /// The keys of `writes` by the hash of their group's id.
     writes_by_group: BTreeSet<(u64, Ticket)>,
     /// The senders and the bytes of the large ones among `writes` and among the responses that wait for them.
@@ -242,8 +243,8 @@ impl Context {
 
     pub fn await_write(&mut self, action: OnCommit) -> Ticket {
         let ticket = self.take_ticket();
-        self.writes_by_group.insert((Footprint::key_of(action.group()), ticket));
-        self.writes.insert(ticket, action);
+        self.writes_by_group.insert((key_of(action.group()), ticket));
+        self.writes.insert(ticket, (self.sender.key, action));
         ticket
     }
 
@@ -287,14 +288,14 @@ impl Context {
     }
 
     pub fn uncommitted_writes(&self) -> impl Iterator<Item = &OnCommit> {
-        self.writes.values()
+        self.writes.values().map(|(_, action)| action)
     }
 
     /// Returns the group's uncommitted writes in the order of the log.
     pub fn writes_of(&self, group: &str) -> impl DoubleEndedIterator<Item = (Ticket, &OnCommit)> {
-        let key = Footprint::key_of(group);
+        let key = key_of(group);
         let tickets = self.writes_by_group.range((key, Ticket(0))..=(key, Ticket(u64::MAX)));
-        tickets.map(|(_, ticket)| (*ticket, &self.writes[ticket])).filter(move |(_, action)| action.group() == group)
+        tickets.map(|(_, ticket)| (*ticket, &self.writes[ticket].1)).filter(move |(_, action)| action.group() == group)
     }
 
     /// Whether the write is committed or refused.
@@ -307,20 +308,20 @@ impl Context {
     }
 
     pub fn uncommitted_write(&mut self, ticket: Ticket) -> Option<&mut OnCommit> {
-        self.writes.get_mut(&ticket)
+        self.writes.get_mut(&ticket).map(|(_, action)| action)
     }
 
-    /// Removes a write that was committed or refused, and returns its action.
-    pub fn take_write(&mut self, ticket: Ticket) -> Option<OnCommit> {
-        let action = self.writes.remove(&ticket)?;
-        self.writes_by_group.remove(&(Footprint::key_of(action.group()), ticket));
+    /// Removes a write that was committed or refused, and returns the key of its sender and its action.
+    pub fn take_write(&mut self, ticket: Ticket) -> Option<(u64, OnCommit)> {
+        let (writer, action) = self.writes.remove(&ticket)?;
+        self.writes_by_group.remove(&(key_of(action.group()), ticket));
         for (sender, bytes) in self.charges.remove(&ticket).unwrap_or_default() {
             match self.uncommitted_bytes_of(sender) - bytes {
                 0 => self.bytes_by_sender.remove(&sender),
                 left => self.bytes_by_sender.insert(sender, left),
             };
         }
-        Some(action)
+        Some((writer, action))
     }
 
     pub fn respond(&mut self, token: Token, response: Response) {

@@ -8,14 +8,15 @@ use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::consumer::ConsumerGroup;
 use crate::context::Context;
+use crate::footprint::allocated;
 use crate::kind::GroupKind;
 use crate::share::ShareGroup;
 use crate::streams::StreamsGroup;
 
 pub(crate) enum Group {
-    Classic(ClassicGroup),
-    Consumer(ConsumerGroup),
-    Share(ShareGroup),
+    Classic(Box<ClassicGroup>),
+    Consumer(Box<ConsumerGroup>),
+    Share(Box<ShareGroup>),
     Streams(Box<StreamsGroup>),
 }
 
@@ -31,12 +32,17 @@ impl Group {
         self.maybe_downgrade(cluster, cx, now);
     }
 
+    /// An estimate of the group's memory, without its offsets.
+    pub fn bytes(&self) -> usize {
+        allocated(size_of_val(&**self)) + (**self).bytes()
+    }
+
     /// Called when members may have left, or a classic member has got its assignment.
     pub fn maybe_downgrade(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
         if let Self::Consumer(group) = self
             && let Some(classic) = group.maybe_downgrade(cluster, cx, now)
         {
-            *self = Self::Classic(classic);
+            *self = Self::Classic(Box::new(classic));
         }
     }
 }
@@ -47,9 +53,9 @@ impl Deref for Group {
     fn deref(&self) -> &Self::Target {
         match self {
             Self::Streams(group) => &**group,
-            Self::Classic(group) => group,
-            Self::Consumer(group) => group,
-            Self::Share(group) => group,
+            Self::Classic(group) => &**group,
+            Self::Consumer(group) => &**group,
+            Self::Share(group) => &**group,
         }
     }
 }
@@ -58,9 +64,9 @@ impl DerefMut for Group {
     fn deref_mut(&mut self) -> &mut Self::Target {
         match self {
             Self::Streams(group) => &mut **group,
-            Self::Classic(group) => group,
-            Self::Consumer(group) => group,
-            Self::Share(group) => group,
+            Self::Classic(group) => &mut **group,
+            Self::Consumer(group) => &mut **group,
+            Self::Share(group) => &mut **group,
         }
     }
 }

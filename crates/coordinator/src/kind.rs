@@ -48,6 +48,14 @@ pub(crate) trait GroupKind {
     fn state_name(&self) -> &'static str;
     fn member_count(&self) -> usize;
     fn has_member(&self, id: &str) -> bool;
+    /// Whether a static member has this instance id.
+    fn has_instance(&self, _id: &str) -> bool {
+        false
+    }
+    /// The number of partitions that the members have, as far as the coordinator knows it. Their offsets count before they are committed.
+    fn partition_count(&self) -> usize {
+        0
+    }
     /// An estimate of the group's memory, without its offsets.
     fn bytes(&self) -> usize;
     /// Whether the group is in its empty state. Only an empty group can be deleted.

@@ -25,6 +25,7 @@ mod shard;
 mod share;
 pub mod share_partition;
 pub mod share_state;
+mod small_map;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -37,11 +38,11 @@ pub use config::{GroupConfig, MigrationPolicy, PlantedGroupFaults};
 pub use consumer::{CONSUMER, ConsumerGroupState, Partitions, Pattern, RegexQuery};
 pub use context::{Response, Sender};
 pub use events::{ClientInfo, Commit, Position, RebalanceEvent, ShardEvent};
-pub use footprint::Footprint;
+pub use footprint::Charge;
 pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
-pub use offsets::{CommittedOffset, OffsetTopic};
+pub use offsets::{CommittedOffset, OffsetTopic, OffsetView};
 pub use records::{Record, ReplayError};
-pub use shard::{GroupListing, GroupShard, GroupSummary};
+pub use shard::{GroupListing, GroupShard, GroupSummary, Growth};
 pub use share::{
     LoadGuard, SHARE, SHARE_LOAD_MAX, ShareHeartbeat, ShareLoad, StateOperation, refuse_invalid_share_heartbeat,
 };

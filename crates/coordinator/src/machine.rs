@@ -11,7 +11,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use crate::events::ShardEvent;
-use crate::footprint::Footprint;
+use crate::footprint::Charge;
 use crate::records::{Record, ReplayError};
 
 /// Identifies a request that waits for its response. The runtime assigns it.
@@ -102,8 +102,8 @@ pub trait Shard {
     fn take_events(&mut self) -> Vec<ShardEvent> {
         Vec::new()
     }
-    /// Returns the groups or ids whose memory has changed. The first call after the load returns all of them.
-    fn take_footprints(&mut self) -> Vec<Footprint> {
+    /// Returns the changes of the shard's memory. The first call after the load returns all of it.
+    fn take_charges(&mut self) -> Vec<Charge> {
         Vec::new()
     }
     /// Returns the time at which [`Shard::tick`] next has work to do.

@@ -12,13 +12,13 @@ use crate::input::{Input, Output};
 use crate::memory::Bound;
 
 const BOUND: Bound = Bound { base: 64 << 10, per_byte: 1024 };
-const NOW: Now = Now { mono_ms: 1_000_000, wall_ms: 1_795_409_260_000 };
+pub const NOW: Now = Now { mono_ms: 1_000_000, wall_ms: 1_795_409_260_000 };
 
-/// A cluster with the one topic that the recorded groups have consumed.
-struct OneTopic;
+/// A cluster with the one topic that the recorded groups have consumed. The number is that of its partitions.
+pub struct OneTopic(pub i32);
 
-const TOPIC: &str = "grp-in";
-const PARTITIONS: i32 = 2;
+pub const TOPIC: &str = "grp-in";
+const CLUSTER: OneTopic = OneTopic(2);
 
 impl ClusterView for OneTopic {
     fn version(&self) -> i64 {
@@ -34,7 +34,7 @@ impl ClusterView for OneTopic {
     }
 
     fn partition_count(&self, id: Uuid) -> Option<i32> {
-        (id == Uuid::reserved(7)).then_some(PARTITIONS)
+        (id == Uuid::reserved(7)).then_some(self.0)
     }
 
     fn leader_epoch(&self, _: Uuid, _: i32) -> Option<LeaderEpoch> {
@@ -66,13 +66,13 @@ pub fn run(data: &[u8]) {
     BOUND.enforce(data.len(), || {
         let mut shard = GroupShard::new(GroupConfig::default(), 1, NOW);
         replay(&mut shard, data);
-        shard.on_loaded(&OneTopic, NOW);
+        shard.on_loaded(&CLUSTER, NOW);
         shard.check();
         for listed in shard.list() {
             shard.describe(&listed.group);
-            shard.describe_consumer(&listed.group, &OneTopic);
-            let _ = shard.describe_share(&listed.group, &OneTopic);
-            shard.describe_streams(&listed.group, &OneTopic);
+            shard.describe_consumer(&listed.group, &CLUSTER);
+            let _ = shard.describe_share(&listed.group, &CLUSTER);
+            shard.describe_streams(&listed.group, &CLUSTER);
         }
         let mut now = NOW;
         for _ in 0..20 {
@@ -82,13 +82,13 @@ pub fn run(data: &[u8]) {
             }
             now.wall_ms = now.wall_ms.saturating_add(at - now.mono_ms);
             now.mono_ms = at;
-            shard.tick(&OneTopic, now);
-            shard.run_upkeep(&OneTopic, now);
+            shard.tick(&CLUSTER, now);
+            shard.run_upkeep(&CLUSTER, now);
             commit(&mut shard, now);
             shard.check();
         }
         for listed in shard.list() {
-            shard.delete(&listed.group, &OneTopic, Token(1));
+            shard.delete(&listed.group, &CLUSTER, Token(1));
         }
         commit(&mut shard, now);
         shard.check();

@@ -9,6 +9,8 @@ mod answers;
 mod codec;
 mod digests;
 mod dump;
+#[cfg(test)]
+mod footprints;
 mod frames;
 mod golden;
 mod groups;

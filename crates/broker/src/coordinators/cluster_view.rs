@@ -1,6 +1,6 @@
 //! The group coordinator's view of the cluster, read from the metadata image on demand.
 
-use coordinator::{ClusterView, GroupSettings, OFFSETS_TOPIC, StreamsSettings};
+use coordinator::{ClusterView, GroupSettings, StreamsSettings};
 use metadata::ConfigResource;
 use metadata::config::OffsetReset;
 use protocol::LeaderEpoch;
@@ -9,7 +9,6 @@ use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
 use crate::authorization::{Requester, Rights};
-use crate::memory::MemoryBudget;
 use crate::settings::topic_config;
 use crate::world::World;
 
@@ -89,12 +88,6 @@ impl ClusterView for World<'_> {
             true => config.retention_ms.saturating_add(config.segment_ms),
             false => i64::MAX,
         }
-    }
-
-    /// All shards together take at most a quarter of the coordinators' memory.
-    fn overdue_offsets_bytes_max(&self) -> usize {
-        let shards = self.image.topic(OFFSETS_TOPIC).map_or(1, |topic| topic.partitions.len());
-        MemoryBudget::of(self.config).buffer() / shards.max(1)
     }
 
     fn share_settings(&self, group: &str) -> GroupSettings {

@@ -140,7 +140,7 @@ impl Coordinators {
         if group.len() > ID_BYTES_MAX && !self.groups.runtime.serving(partition)?.has_group(group) {
             return Err(ErrorCode::InvalidGroupId);
         }
-        let sender = self.note_group_call(group, partition, world);
+        let sender = self.note_group_call(partition);
         // A refusal of these two would begin another rebalance or delay one, so they have a reserve.
         let has_reserve = matches!(reply.key, ApiKey::SyncGroup | ApiKey::LeaveGroup);
         if self.uncommitted_bytes_of(sender) > UNCOMMITTED_BYTES_MAX * if has_reserve { 4 } else { 1 } {
@@ -191,6 +191,8 @@ impl Coordinators {
         if !changed {
             return;
         }
+        self.deleted_topics.extend(delta.topics_deleted.keys());
+        self.deleted_topics.drain(..self.deleted_topics.len().saturating_sub(super::DELETED_TOPICS_MAX));
         self.on_share_topics_changed(delta, world);
         let deleted: BTreeMap<String, Uuid> =
             delta.topics_deleted.iter().map(|(id, topic)| (topic.name.clone(), *id)).collect();
@@ -208,7 +210,7 @@ impl Coordinators {
         let id = self.groups.delete_next;
         self.groups.delete_next += 1;
         let mut results = Vec::with_capacity(names.len());
-        let (mut sender, mut left) = (self.sender(world), 0);
+        let (mut sender, mut left) = (self.sender(), 0);
         let (mut must_wait, mut has_changed, mut offsets) = (false, true, 0);
         for (index, name) in names.into_iter().enumerate() {
             let partition = self.group_partition(&name, world);
@@ -261,9 +263,18 @@ impl Coordinators {
         if std::mem::replace(&mut self.groups.config.retention_ms, retention_ms) != retention_ms {
             self.groups.runtime.shards_mut().for_each(|shard| shard.set_offsets_retention(retention_ms));
         }
+        self.maybe_shed_overdue_offsets(world);
         let (config, rng) = (self.groups.config, &mut self.rng);
         let mut make = |_epoch: i32| GroupShard::new(config, rng.u64(..), world.now);
         let busy = self.groups.runtime.drive(topic, replicas, &mut make, world, world.now);
+        while let Some(partition) = self.groups.runtime.take_loaded() {
+            let was_deleted = |id| !world.image.topics.contains_key(&id) && self.deleted_topics.contains(&id);
+            self.groups
+                .runtime
+                .serving(partition)
+                .into_iter()
+                .for_each(|shard| shard.forget_deleted_topics(was_deleted));
+        }
         let events = self.groups.runtime.take_events().into_iter();
         self.outcomes.extend(events.map(|event| Outcome::Event(to_event(event))));
         self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());

@@ -1,22 +1,23 @@
-//! The memory of groups and transactional ids, by the client that made each of them grow. That client is not stored, so a loaded
-//! group belongs to nobody until it grows again.
+//! The memory of groups and transactional ids, by the client for which each of them counts.
+//!
+//! A client that has no room begins nothing new, but what it has begun must be able to finish. What it adds from then on therefore
+//! counts as the memory of another holder, to which [`Memory::room`] applies again.
 
 use std::collections::BTreeMap;
 
-use coordinator::{Footprint, Sender};
+use coordinator::{Charge, Growth, Sender};
 
 use super::Coordinators;
 use crate::limits::ClientKey;
-use crate::memory::{Holdings, Use};
+use crate::memory::{Holdings, Memory, Use};
 use crate::world::World;
 
-/// The latest callers of at least this many ids are remembered until their requests have taken effect.
-const CALLERS_MAX: usize = 10_000;
-const SMALL_TRANSACTION_BYTES: usize = 64 << 10;
+/// While memory is short, the oldest overdue offsets expire this often.
+const SHED_INTERVAL_MS: i64 = 1_000;
 
 /// A change of a shard's memory.
 pub(crate) enum Resize {
-    Changed(i32, Footprint),
+    Changed(i32, Charge),
     Dropped(i32),
 }
 
@@ -26,127 +27,110 @@ pub(super) enum StateKind {
     Transaction,
 }
 
-/// How a request can make a coordinator hold more.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Growth {
-    /// It adds a group, a member, an offset or a transactional id.
-    Adds,
-    /// It replaces one, and the replacement may be larger.
-    Replaces,
-}
-
-/// Invariant: `ledger` holds the sum of `owners`.
+/// Invariants: `holdings` is the sum of `by_shard`, which has no zeros; no client holds less than its entry in `admitted`.
 #[derive(Default)]
 pub(super) struct CoordinatorMemory {
-    ledger: Holdings,
-    /// By the shard's partition and the id's key.
-    owners: BTreeMap<(StateKind, i32, u64), (ClientKey, usize)>,
+    holdings: Holdings,
+    by_shard: BTreeMap<(StateKind, i32, ClientKey), usize>,
+    /// The clients without room, each with the least that it has held since, and what it has taken over from a load.
+    admitted: BTreeMap<ClientKey, usize>,
     /// The sender of the request that is being handled.
-    caller: ClientKey,
+    pub caller: ClientKey,
+    is_caller_stopped: bool,
     /// The partition of the latest request to a group, until its growth is counted.
     unmeasured: Option<i32>,
-    /// The current and the previous generation of the ids' latest callers.
-    callers: [BTreeMap<(StateKind, u64), ClientKey>; 2],
+    shed_due_ms: i64,
 }
 
 impl CoordinatorMemory {
-    pub fn note_call(&mut self, kind: StateKind, id: &str) {
-        self.callers[0].insert((kind, Footprint::key_of(id)), self.caller);
-        if self.callers[0].len() >= CALLERS_MAX {
-            self.callers[1] = std::mem::take(&mut self.callers[0]);
+    /// Returns the greatest growth for which a client has memory.
+    pub fn growth_max(&mut self, client: ClientKey, memory: &Memory) -> Growth {
+        if self.holdings.room(client, Use::Coordinators, memory) > 0 {
+            self.admitted.remove(&client);
+            return Growth::Begins;
         }
-    }
-
-    /// A client that has used up its share can add nothing, but its groups keep working until the memory is a quarter beyond
-    /// `limit`. That must not lock out the clients that hold little, so they may add until it is half beyond. A failover can bring
-    /// another broker's full share, so loaded state counts for them only towards three times the limit.
-    fn allows(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {
-        let ledger = &self.ledger;
-        let (total, is_small) = (ledger.total(), ledger.held_by(client) <= limit / 16);
-        match growth {
-            Growth::Adds if is_small => {
-                total <= limit + limit / 2 + ledger.held_by(ClientKey::default()).min(limit + limit / 2)
-            }
-            Growth::Adds => ledger.allows(client, 0, limit),
-            Growth::Replaces => is_small || total <= limit + limit / 4,
+        let own = self.holdings.held_by(client);
+        let since = if own == 0 { 0 } else { own - *self.admitted.entry(client).or_insert(own) };
+        match memory.room(Use::Coordinators, self.holdings.total(), since) {
+            0 => Growth::None,
+            _ => Growth::Continues,
         }
-    }
-
-    /// A loaded transactional id has no owner, and is judged by its own `bytes`.
-    fn may_extend(&self, owner: ClientKey, bytes: usize, limit: usize) -> bool {
-        let is_small = owner == ClientKey::default() && bytes <= SMALL_TRANSACTION_BYTES;
-        (is_small && self.ledger.total() <= 2 * limit + limit / 2) || self.allows(owner, Growth::Replaces, limit)
-    }
-
-    /// Whether the owner of a transactional id may make its transaction grow. A leader asks for that in its name.
-    pub fn may_extend_transaction(&self, partition: i32, id: &str, limit: usize) -> bool {
-        let owner = self.owners.get(&(StateKind::Transaction, partition, Footprint::key_of(id)));
-        owner.is_none_or(|(client, bytes)| self.may_extend(*client, *bytes, limit))
-    }
-
-    fn latest_caller(&self, kind: StateKind, key: u64) -> Option<ClientKey> {
-        self.callers.iter().find_map(|callers| callers.get(&(kind, key))).copied()
-    }
-
-    pub fn client_of_transaction(&self, partition: i32, id: &str) -> ClientKey {
-        let (kind, key) = (StateKind::Transaction, Footprint::key_of(id));
-        self.latest_caller(kind, key).or_else(|| Some(self.owners.get(&(kind, partition, key))?.0)).unwrap_or_default()
     }
 
     pub fn apply(&mut self, kind: StateKind, resizes: Vec<Resize>) {
         for resize in resizes {
             match resize {
-                Resize::Changed(partition, footprint) => self.set(kind, partition, footprint),
+                Resize::Changed(partition, Charge { client, bytes, inherited }) => {
+                    let client = ClientKey::from_number(client);
+                    self.admitted.entry(client).and_modify(|admitted| *admitted += inherited);
+                    self.change((kind, partition, client), bytes);
+                }
                 Resize::Dropped(partition) => {
-                    let of_shard = (kind, partition, 0)..=(kind, partition, u64::MAX);
-                    for (_, (owner, bytes)) in self.owners.extract_if(of_shard, |_, _| true) {
-                        self.ledger.remove(owner, bytes);
+                    let [first, last] = [0, u64::MAX].map(|client| (kind, partition, ClientKey::from_number(client)));
+                    for (key, bytes) in Vec::from_iter(self.by_shard.range(first..=last).map(|(k, v)| (*k, *v))) {
+                        self.change(key, -bytes.cast_signed());
                     }
                 }
             }
         }
     }
 
-    fn set(&mut self, kind: StateKind, partition: i32, Footprint { key, bytes }: Footprint) {
-        let (owner, before) = self.owners.remove(&(kind, partition, key)).unwrap_or_default();
-        self.ledger.remove(owner, before);
-        if bytes > 0 {
-            let owner = self.latest_caller(kind, key).filter(|_| bytes > before).unwrap_or(owner);
-            self.ledger.add(owner, bytes);
-            self.owners.insert((kind, partition, key), (owner, bytes));
+    fn change(&mut self, key @ (.., client): (StateKind, i32, ClientKey), bytes: isize) {
+        let held = self.by_shard.entry(key).or_default();
+        *held = held.checked_add_signed(bytes).expect("a shard frees only what it has charged");
+        if *held == 0 {
+            self.by_shard.remove(&key);
+        }
+        match bytes {
+            0.. => self.holdings.add(client, bytes.unsigned_abs()),
+            _ => self.holdings.remove(client, bytes.unsigned_abs()),
+        }
+        if let Some(admitted) = self.admitted.get_mut(&client) {
+            *admitted = self.holdings.held_by(client).min(*admitted);
+            if *admitted == 0 {
+                self.admitted.remove(&client);
+            }
         }
     }
 }
 
 impl Coordinators {
-    /// Begins a request. One turn can have many, so the growth by the previous one is counted first.
-    pub fn set_caller(&mut self, caller: ClientKey) {
+    /// Begins a request, and returns the greatest growth that it may cause. One turn can have many requests, so the growth by the
+    /// previous one is counted first.
+    pub fn set_caller(&mut self, caller: ClientKey, world: &World<'_>) -> Growth {
         if let Some(partition) = self.memory.unmeasured.take() {
             self.groups.runtime.measure(partition);
             self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());
         }
-        self.memory.caller = caller;
+        let growth_max = self.memory.growth_max(caller, world.memory);
+        (self.memory.caller, self.memory.is_caller_stopped) = (caller, growth_max == Growth::None);
+        growth_max
     }
 
-    pub(super) fn note_group_call(&mut self, group: &str, partition: i32, world: &World<'_>) -> Sender {
-        self.memory.note_call(StateKind::Group, group);
+    pub(super) fn note_group_call(&mut self, partition: i32) -> Sender {
         self.memory.unmeasured = Some(partition);
-        self.sender(world)
+        self.sender()
     }
 
     /// The client whose request is being handled.
-    pub(super) fn sender(&self, world: &World<'_>) -> Sender {
-        let (client, limit) = (self.memory.caller, world.memory.limit(Use::Coordinators));
-        let (key, may_assign) = (client.number(), self.has_memory_for(client, Growth::Replaces, limit));
+    pub(super) fn sender(&self) -> Sender {
+        let (key, may_assign) = (self.memory.caller.number(), !self.memory.is_caller_stopped);
         Sender { key, may_assign, may_operate: self.has_share_room(key), request_bytes: 0 }
     }
 
-    pub fn memory_bytes(&self) -> usize {
-        self.memory.ledger.total()
+    /// Offsets that Apache Kafka would have expired by now make room before any client is refused.
+    pub(super) fn maybe_shed_overdue_offsets(&mut self, world: &World<'_>) {
+        if world.now.mono_ms < self.memory.shed_due_ms {
+            return;
+        }
+        self.memory.shed_due_ms = world.now.mono_ms + SHED_INTERVAL_MS;
+        if world.memory.surplus() > 0 && self.serving_groups().any(|shard| shard.has_overdue_offsets()) {
+            self.groups.runtime.for_each_loaded(|shard| shard.shed_overdue_offsets(world.now));
+        }
     }
 
-    pub fn has_memory_for(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {
-        self.memory.allows(client, growth, limit)
+    pub fn memory_bytes(&self) -> usize {
+        self.memory.holdings.total()
     }
 }
 
@@ -154,12 +138,32 @@ impl Coordinators {
 mod tests {
     use super::*;
 
+    const STEP: usize = 64 << 10;
+
+    /// Lets a client grow for as long as it may, and returns by how much.
+    fn grow(held: &mut CoordinatorMemory, client: ClientKey, growth: Growth, memory: &Memory) -> usize {
+        let (charge, mut bytes) = (Charge { client: client.number(), bytes: STEP.cast_signed(), inherited: 0 }, 0);
+        while held.growth_max(client, memory) >= growth {
+            held.apply(StateKind::Group, vec![Resize::Changed(0, charge)]);
+            bytes += STEP;
+        }
+        bytes
+    }
+
     #[test]
-    fn a_heavy_clients_groups_from_another_broker_lock_out_nobody() {
-        let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
-        let (mut memory, limit) = (CoordinatorMemory::default(), 100 << 20);
-        [heavy, ClientKey::default()].into_iter().for_each(|client| memory.ledger.add(client, 80 << 20));
-        assert!(memory.allows(light, Growth::Adds, limit) && !memory.allows(heavy, Growth::Replaces, limit));
-        assert!(memory.may_extend(ClientKey::default(), 1_000, limit) && !memory.may_extend(heavy, 1_000, limit));
+    fn a_client_without_room_can_continue_by_a_bounded_amount_even_if_others_fill_the_ledger() {
+        for of_others in [0, 15 << 20] {
+            let memory = Memory::new(&crate::replicas::tests::config("zwirn.memory.max.bytes=268435456"));
+            let [heavy, light] = [1, 2].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
+            let mut held = CoordinatorMemory::default();
+            assert_eq!(grow(&mut held, heavy, Growth::Begins, &memory) >> 20, 180);
+            memory.set(Use::Producers, of_others);
+            let loaded = Charge { client: heavy.number(), bytes: 3 << 20, inherited: 3 << 20 };
+            held.apply(StateKind::Group, Vec::from_iter((of_others > 0).then_some(Resize::Changed(1, loaded))));
+            assert_eq!(grow(&mut held, heavy, Growth::Continues, &memory) >> 20, if of_others == 0 { 10 } else { 2 });
+            assert_eq!(held.growth_max(light, &memory), Growth::Begins);
+            held.apply(StateKind::Group, vec![Resize::Dropped(0), Resize::Dropped(1)]);
+            assert!(held.holdings.total() == 0 && held.by_shard.is_empty() && held.admitted.is_empty());
+        }
     }
 }

@@ -29,6 +29,8 @@ mod transactions;
 mod upkeep;
 mod verification;
 
+use std::collections::VecDeque;
+
 use coordinator::OFFSETS_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::config::NodeConfig;
@@ -36,6 +38,7 @@ use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::refusal::Refuse;
 use protocol::time::Now;
+use protocol::wire::Uuid;
 use protocol::{NodeId, Offset, PartitionKey};
 use replication::AppendRefused;
 
@@ -57,7 +60,6 @@ use verification::Verification;
 pub(crate) use cluster_view::{ClientClusterView, group_setting, offset_reset_of};
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use hanging_outcome::{OWN_EPOCH_TAG, UNFILTERED_TAG};
-pub(crate) use memory::Growth;
 pub(crate) use monitoring::{group_counts, monitored_groups};
 pub(crate) use offset_changes::OffsetChange;
 pub(crate) use outcome::Outcome;
@@ -67,6 +69,8 @@ pub(crate) use share::{parse_state_request, parse_unload_request};
 pub(crate) use too_early::{PREREQUISITE_WAIT_MS, Prerequisite};
 pub(crate) use transactions::{CoordinatorOp, Waiting};
 pub(crate) use verification::{PendingWrite, TransactionSupport, VerificationRequest, VerificationResults};
+
+const DELETED_TOPICS_MAX: usize = 10_000;
 
 pub(crate) struct Coordinators {
     rng: fastrand::Rng,
@@ -81,6 +85,8 @@ pub(crate) struct Coordinators {
     producer_ids: ProducerIds,
     remote_offsets: RemoteOffsets,
     memory: CoordinatorMemory,
+    /// The latest deleted topics, for the shards that load after a deletion.
+    deleted_topics: VecDeque<Uuid>,
     /// The group epochs that heartbeats of streams groups have bumped.
     pub streams_rebalances: u64,
 }
@@ -99,6 +105,7 @@ impl Coordinators {
             producer_ids: ProducerIds::default(),
             remote_offsets: RemoteOffsets::default(),
             memory: CoordinatorMemory::default(),
+            deleted_topics: VecDeque::new(),
             streams_rebalances: 0,
         }
     }

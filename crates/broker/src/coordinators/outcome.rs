@@ -35,10 +35,10 @@ pub(crate) enum Outcome {
         id: u64,
         result: Result<StoredState, ErrorCode>,
     },
-    /// The result of `Coordinators::write_share_state`.
+    /// The result of `Coordinators::write_share_state`. A success tells whether the share coordinator is crowded.
     ShareStateWritten {
         id: u64,
-        result: Result<(), ErrorCode>,
+        result: Result<bool, ErrorCode>,
     },
     /// Has a worker match a subscription. The result goes to `Coordinators::on_regex_matched`.
     MatchRegex(Box<RegexQuery>, Option<Requester>),

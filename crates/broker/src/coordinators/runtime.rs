@@ -99,6 +99,8 @@ pub(crate) struct Runtime<S: Shard, W> {
     resizes: Vec<Resize>,
     /// Shards that were driven since [`Runtime::take_driven`].
     driven: BTreeSet<i32>,
+    /// Shards that have finished loading since [`Runtime::take_loaded`].
+    loaded: BTreeSet<i32>,
     /// `transaction.partition.verification.enable`
     pub verifies: bool,
     /// The compression of the batches that the shards write.
@@ -122,6 +124,7 @@ impl<S: Shard, W> Runtime<S, W> {
             events: Vec::new(),
             resizes: Vec::new(),
             driven: BTreeSet::new(),
+            loaded: BTreeSet::new(),
             verifies: true,
             compression: Compression::None,
             planted,
@@ -223,6 +226,10 @@ impl<S: Shard, W> Runtime<S, W> {
         shards.map(|(partition, slot)| (*partition, &mut slot.shard)).collect()
     }
 
+    pub fn take_loaded(&mut self) -> Option<i32> {
+        self.loaded.pop_first()
+    }
+
     pub fn shards_mut(&mut self) -> impl Iterator<Item = &mut S> {
         self.shards.values_mut().map(|slot| &mut slot.shard)
     }
@@ -296,7 +303,7 @@ impl<S: Shard, W> Runtime<S, W> {
     /// Adds the shard's changes to [`Runtime::take_resizes`].
     pub fn measure(&mut self, partition: i32) {
         if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none()) {
-            self.resizes.extend(slot.shard.take_footprints().into_iter().map(|size| Resize::Changed(partition, size)));
+            self.resizes.extend(slot.shard.take_charges().into_iter().map(|it| Resize::Changed(partition, it)));
         }
     }
 
@@ -467,6 +474,7 @@ impl<S: Shard, W> Runtime<S, W> {
             }
             LoadStep::Complete { end } => {
                 slot.loading = None;
+                self.loaded.insert(partition);
                 slot.writes
                     .extend(slot.shard.inherit_writes().into_iter().map(|ticket| (end, Appended::Ticket(ticket))));
                 slot.shard.on_position(end);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coordinator::transactions::{
     PlantedTransactionFaults, TRANSACTIONS_TOPIC, TransactionConfig, TransactionResponse, TransactionShard,
 };
-use coordinator::{Token, partition_of};
+use coordinator::{Growth, Token, partition_of};
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_response::AddPartitionsToTxnResult;
@@ -22,8 +22,8 @@ use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, StartQuery, UnloadQuery};
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
+use crate::limits::ClientKey;
 use crate::links::Failure;
-use crate::memory::Use;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -132,10 +132,11 @@ impl Coordinators {
         world: &World<'_>,
     ) -> Result<(&mut TransactionShard, Token), ErrorCode> {
         let partition = self.transaction_partition(id, world)?;
-        if matches!(waiting, Waiting::Init(_) | Waiting::End(_)) {
-            self.memory.note_call(StateKind::Transaction, id);
-        }
+        let is_from_producer = matches!(waiting, Waiting::Init(_) | Waiting::End(_));
         let (shard, token) = self.transactions.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
+        if is_from_producer {
+            shard.claim(id, self.memory.caller.number());
+        }
         if shard.wants_id() {
             if let Some(id) = self.producer_ids.take() {
                 shard.supply_id(id);
@@ -151,11 +152,10 @@ impl Coordinators {
         if is_from_leader && self.transactions.predecessors.is_awaited(partition) {
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        if !self.memory.may_extend_transaction(partition, id, world.memory.limit(Use::Coordinators)) {
-            return Err(ErrorCode::PolicyViolation);
-        }
-        let size = self.transactions.runtime.peek(partition).map_or(0, |shard| shard.partition_count_of(id));
-        match self.transactions.pace.admit(self.memory.client_of_transaction(partition, id), size, world.now.mono_ms) {
+        let Some(shard) = self.transactions.runtime.peek(partition) else { return Ok(()) };
+        let (client, size) = (ClientKey::from_number(shard.client_of(id)), shard.partition_count_of(id));
+        let has_memory = self.memory.growth_max(client, world.memory) >= Growth::Continues;
+        match has_memory && self.transactions.pace.admit(client, size, world.now.mono_ms) {
             true => Ok(()),
             false => Err(ErrorCode::ConcurrentTransactions),
         }
@@ -194,7 +194,7 @@ impl Coordinators {
                 needs_ids = true;
             }
             for markers in shard.take_markers() {
-                let client = self.memory.client_of_transaction(partition, &markers.transactional_id);
+                let client = ClientKey::from_number(shard.client_of(&markers.transactional_id));
                 self.markers.add(partition, client, markers);
             }
         }

@@ -1,6 +1,6 @@
-//! Refuses the requests that would make the coordinators hold more for a client that has used up its share of their memory.
+//! Refuses the requests that would make the coordinators hold more than their client has memory for.
 
-use coordinator::GroupShard;
+use coordinator::{GroupShard, Growth};
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -8,7 +8,7 @@ use protocol::wire::{DecodeError, Str, Uuid};
 use security::acl::{Operation, ResourceType};
 
 use super::Call;
-use crate::coordinators::{Coordinators, Growth};
+use crate::coordinators::Coordinators;
 use crate::gateway::{Gateway, Reply};
 use crate::limits::Limit;
 use crate::memory::Use;
@@ -18,117 +18,151 @@ use crate::memory::Use;
 const NAME_BYTES_MAX: usize = 256;
 
 /// Returns the refusal, or `None` if the request goes on to its handler.
+// DIFFERS: Kafka's coordinators take any amount of state until the heap is full. Zwirn's answer COORDINATOR_LOAD_IN_PROGRESS to a client
+// that has no memory left, so that it retries.
 pub(crate) fn check(
     call: &Call<'_>,
     (header_bytes, body): (usize, &[u8]),
     coordinators: &mut Coordinators,
     gateway: &mut Gateway,
 ) -> Result<Option<Reply>, DecodeError> {
-    let (client, limit) = (call.cx.client_key(), call.world.memory.limit(Use::Coordinators));
-    coordinators.set_caller(client);
-    if coordinators.has_memory_for(client, Growth::Adds, limit) {
+    let growth_max = coordinators.set_caller(call.cx.client_key(), &call.world);
+    if growth_max == Growth::Begins || growth_of(call, (header_bytes, body), coordinators)? <= growth_max {
         return Ok(None);
     }
-    if growth_of(call, (header_bytes, body), coordinators)?
-        .is_none_or(|growth| coordinators.has_memory_for(client, growth, limit))
-    {
-        return Ok(None);
-    }
-    let code = match call.cx.reply.key {
-        ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => ErrorCode::InvalidCommitOffsetSize,
-        ApiKey::InitProducerId | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn => ErrorCode::PolicyViolation,
-        _ => ErrorCode::GroupMaxSizeReached,
-    };
-    gateway.report_refusal(call.cx, Limit::Coordinators(limit), call.world.now);
-    call.refuse_raw(body, code, Some(&Limit::Coordinators(limit).to_string())).map(Some)
+    let limit = Limit::Coordinators(call.world.memory.limit(Use::Coordinators));
+    gateway.report_refusal(call.cx, limit, call.world.now);
+    call.refuse_raw(body, ErrorCode::CoordinatorLoadInProgress, Some(&limit.to_string())).map(Some)
 }
 
-/// The epoch is 0 for a request that joins.
-struct MemberRequest<'a> {
+struct Heartbeat<'a> {
     group: Str<'a>,
     member: Str<'a>,
+    instance: Option<Str<'a>>,
     epoch: i32,
-    has_changes: bool,
+    topics: Vec<Str<'a>>,
+    regex: Option<Str<'a>>,
+    /// It has long names, or lists other than a subscription.
+    has_more: bool,
 }
 
-fn member_request<'a>(call: &Call<'_>, body: &'a [u8]) -> Result<Option<MemberRequest<'a>>, DecodeError> {
-    let is_long = |names: &[&Option<Str<'_>>]| {
-        names.iter().filter_map(|name| name.as_deref()).map(str::len).sum::<usize>() > NAME_BYTES_MAX
-    };
-    let (group, member, epoch, has_changes) = match call.cx.reply.key {
-        ApiKey::JoinGroup => {
-            let r: JoinGroupRequest<'_> = call.decode(body)?;
-            (r.group_id, r.member_id, 0, true)
+impl<'a> Heartbeat<'a> {
+    fn decode(call: &Call<'_>, body: &'a [u8]) -> Result<Self, DecodeError> {
+        let is_long = |names: &[&Option<Str<'_>>]| {
+            names.iter().filter_map(|name| name.as_deref()).map(str::len).sum::<usize>() > NAME_BYTES_MAX
+        };
+        let of = |group, member, instance, epoch, has_more| Heartbeat {
+            group,
+            member,
+            instance,
+            epoch,
+            topics: Vec::new(),
+            regex: None,
+            has_more,
+        };
+        Ok(match call.cx.reply.key {
+            ApiKey::ConsumerGroupHeartbeat => {
+                let r: ConsumerGroupHeartbeatRequest<'_> = call.decode(body)?;
+                let (topics, regex) = (r.subscribed_topic_names.unwrap_or_default(), r.subscribed_topic_regex);
+                let has_more = is_long(&[&r.rack_id, &r.instance_id]);
+                Heartbeat { topics, regex, ..of(r.group_id, r.member_id, r.instance_id, r.member_epoch, has_more) }
+            }
+            ApiKey::ShareGroupHeartbeat => {
+                let r: ShareGroupHeartbeatRequest<'_> = call.decode(body)?;
+                let topics = r.subscribed_topic_names.unwrap_or_default();
+                Heartbeat { topics, ..of(r.group_id, r.member_id, None, r.member_epoch, is_long(&[&r.rack_id])) }
+            }
+            _ => {
+                let r: StreamsGroupHeartbeatRequest<'_> = call.decode(body)?;
+                let has_lists = r.task_offsets.is_some() || r.task_end_offsets.is_some() || r.client_tags.is_some();
+                let names = [&r.rack_id, &r.instance_id, &r.process_id, &r.user_endpoint.map(|endpoint| endpoint.host)];
+                let has_more = has_lists || r.topology.is_some() || is_long(&names);
+                of(r.group_id, r.member_id, r.instance_id, r.member_epoch, has_more)
+            }
+        })
+    }
+
+    fn growth(&self, shard: &GroupShard, has_long_header: bool) -> Growth {
+        let Heartbeat { group, member, instance, epoch, topics, regex, has_more } = self;
+        let is_repeated = || {
+            (topics.is_empty() && regex.is_none()) || shard.has_subscription(group, member, topics, regex.as_deref())
+        };
+        match epoch {
+            ..0 => Growth::None,
+            0 if shard.growth_of_member(group, member, instance.as_deref()) == Growth::Begins => Growth::Begins,
+            _ if *has_more || has_long_header || !is_repeated() => Growth::Continues,
+            _ => Growth::None,
         }
-        ApiKey::SyncGroup => {
-            let r: SyncGroupRequest<'_> = call.decode(body)?;
-            (r.group_id, r.member_id, 1, !r.assignments.is_empty())
-        }
-        ApiKey::ConsumerGroupHeartbeat => {
-            let r: ConsumerGroupHeartbeatRequest<'_> = call.decode(body)?;
-            let subscribes = r.subscribed_topic_names.is_some() || r.subscribed_topic_regex.is_some();
-            (r.group_id, r.member_id, r.member_epoch, subscribes || is_long(&[&r.rack_id, &r.instance_id]))
-        }
-        ApiKey::ShareGroupHeartbeat => {
-            let r: ShareGroupHeartbeatRequest<'_> = call.decode(body)?;
-            (r.group_id, r.member_id, r.member_epoch, r.subscribed_topic_names.is_some() || is_long(&[&r.rack_id]))
-        }
-        ApiKey::StreamsGroupHeartbeat => {
-            let r: StreamsGroupHeartbeatRequest<'_> = call.decode(body)?;
-            let has_lists = r.task_offsets.is_some() || r.task_end_offsets.is_some() || r.client_tags.is_some();
-            let names = [&r.rack_id, &r.instance_id, &r.process_id, &r.user_endpoint.map(|endpoint| endpoint.host)];
-            (r.group_id, r.member_id, r.member_epoch, has_lists || is_long(&names))
-        }
-        _ => return Ok(None),
-    };
-    Ok(Some(MemberRequest { group, member, epoch, has_changes }))
+    }
 }
 
-/// Returns `None` if the request makes nothing grow, or if its handler refuses it anyway.
+/// A request that its handler refuses anyway causes no growth. AddPartitionsToTxn can come from a leader, so its handler judges it.
 fn growth_of(
     call: &Call<'_>,
     (header_bytes, body): (usize, &[u8]),
     coordinators: &mut Coordinators,
-) -> Result<Option<Growth>, DecodeError> {
-    let mut of_group = |group: &str, is_known: &dyn Fn(&GroupShard) -> bool| {
+) -> Result<Growth, DecodeError> {
+    let mut of_group = |group: &str, growth: &dyn Fn(&GroupShard) -> Growth| {
         let may_read = call.rights().may_quietly(Operation::Read, ResourceType::Group, group);
-        let shard = coordinators.group_shard(group, &call.world).ok().filter(|_| may_read)?;
-        Some(if is_known(shard) { Growth::Replaces } else { Growth::Adds })
+        let shard = coordinators.group_shard(group, &call.world).ok().filter(|_| may_read);
+        shard.map_or(Growth::None, |shard| growth(shard))
     };
-    if let Some(MemberRequest { group, member, epoch, has_changes }) = member_request(call, body)? {
-        let may_grow = epoch == 0 || (epoch > 0 && (has_changes || header_bytes > NAME_BYTES_MAX));
-        return Ok(of_group(&group, &|shard| epoch > 0 || shard.has_member(&group, &member)).filter(|_| may_grow));
+    let has_long_header = header_bytes > NAME_BYTES_MAX;
+    let known_name = |id: Uuid| call.world.image.topics.get(&id).map(|topic| topic.name.as_str());
+    macro_rules! of_commit {
+        ($shard:ident, $request:ident) => {{
+            let offsets = $request.topics.iter().flat_map(|topic| {
+                let name = known_name(topic.topic_id).unwrap_or(&topic.name);
+                topic
+                    .partitions
+                    .iter()
+                    .map(move |p| (name, p.partition_index, p.committed_metadata.as_deref().map_or(0, str::len)))
+            });
+            $shard.growth_of_commit(&$request.group_id, &$request.member_id, offsets)
+        }};
     }
-    let has_offset = |shard: &GroupShard, group: &str, (name, id): (&str, Uuid), partition: i32| {
-        let name = call.world.image.topics.get(&id).map_or(name, |topic| &topic.name);
-        shard.offset(group, name, partition).is_some()
-    };
     Ok(match call.cx.reply.key {
+        ApiKey::JoinGroup => {
+            let r: JoinGroupRequest<'_> = call.decode(body)?;
+            let of_header = if has_long_header { Growth::Continues } else { Growth::None };
+            of_group(&r.group_id, &|shard| shard.growth_of_join(&r).max(of_header))
+        }
+        ApiKey::SyncGroup => {
+            let r: SyncGroupRequest<'_> = call.decode(body)?;
+            of_group(&r.group_id, &|shard| shard.growth_of_sync(&r))
+        }
+        ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat | ApiKey::StreamsGroupHeartbeat => {
+            let heartbeat = Heartbeat::decode(call, body)?;
+            of_group(&heartbeat.group, &|shard| heartbeat.growth(shard, has_long_header))
+        }
         ApiKey::OffsetCommit => {
             let r: OffsetCommitRequest<'_> = call.decode(body)?;
-            let all = || r.topics.iter().flat_map(|t| t.partitions.iter().map(move |p| (t, p.partition_index)));
-            of_group(&r.group_id, &|shard| all().all(|(t, p)| has_offset(shard, &r.group_id, (&t.name, t.topic_id), p)))
+            let of_expiry = if r.retention_time_ms == -1 { Growth::None } else { Growth::Continues };
+            of_group(&r.group_id, &|shard| of_commit!(shard, r).max(of_expiry))
         }
+        // The offsets take memory of their own until the transaction ends.
         ApiKey::TxnOffsetCommit => {
             let r: TxnOffsetCommitRequest<'_> = call.decode(body)?;
-            let all = || r.topics.iter().flat_map(|t| t.partitions.iter().map(move |p| (t, p.partition_index)));
-            of_group(&r.group_id, &|shard| all().all(|(t, p)| has_offset(shard, &r.group_id, (&t.name, t.topic_id), p)))
+            of_group(&r.group_id, &|shard| of_commit!(shard, r).max(Growth::Continues))
         }
         ApiKey::AlterShareGroupOffsets => {
             let r: AlterShareGroupOffsetsRequest<'_> = call.decode(body)?;
-            of_group(&r.group_id, &|shard| shard.has_group(&r.group_id))
+            of_group(&r.group_id, &|shard| {
+                if shard.has_group(&r.group_id) { Growth::Continues } else { Growth::Begins }
+            })
         }
         ApiKey::InitProducerId => {
             let may_write = |id: &&str| call.rights().may_quietly(Operation::Write, ResourceType::TransactionalId, id);
             let r: InitProducerIdRequest<'_> = call.decode(body)?;
             let is_new =
                 |id: &str| coordinators.transaction_shard(id, &call.world).is_ok_and(|shard| !shard.has_id(id));
-            r.transactional_id.as_deref().filter(may_write).is_some_and(is_new).then_some(Growth::Adds)
+            if r.transactional_id.as_deref().filter(may_write).is_some_and(is_new) {
+                Growth::Begins
+            } else {
+                Growth::None
+            }
         }
-        ApiKey::AddPartitionsToTxn if call.version() < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE => {
-            Some(Growth::Replaces)
-        }
-        ApiKey::AddOffsetsToTxn => Some(Growth::Replaces),
-        _ => None,
+        ApiKey::AddOffsetsToTxn => Growth::Continues,
+        _ => Growth::None,
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use coordinator::{CommittedOffset, GroupShard};
+use coordinator::{GroupShard, OffsetView};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -205,13 +205,13 @@ fn fetch_all(
     topics.into_iter().map(|(_, topic)| topic).collect()
 }
 
-fn found(partition_index: i32, offset: Option<&CommittedOffset>) -> OffsetFetchResponsePartitions<'static> {
+fn found(partition_index: i32, offset: Option<OffsetView<'_>>) -> OffsetFetchResponsePartitions<'static> {
     match offset {
         Some(offset) => OffsetFetchResponsePartitions {
             partition_index,
             committed_offset: offset.offset,
             committed_leader_epoch: offset.leader_epoch,
-            metadata: Some(offset.metadata.clone().into()),
+            metadata: Some(offset.metadata.to_owned().into()),
             ..Default::default()
         },
         None => OffsetFetchResponsePartitions {

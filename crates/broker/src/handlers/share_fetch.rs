@@ -58,11 +58,18 @@ fn has_memory(
     gateway: &mut Gateway,
 ) -> bool {
     let named = partitions_of(request).map(|(key, _)| key);
-    let limit = call.world.memory.limit(Use::SharePartitions);
-    let has_memory =
-        shares.has_memory_for(member, call.cx.client_key(), named.map(|key| (key, replicas.get(key).is_some())), limit);
+    let has_memory = shares.has_memory_for(
+        member,
+        call.cx.client_key(),
+        named.map(|key| (key, replicas.get(key).is_some())),
+        &call.world,
+    );
     if !has_memory {
-        gateway.report_refusal(call.cx, Limit::SharePartitions(limit), call.world.now);
+        gateway.report_refusal(
+            call.cx,
+            Limit::SharePartitions(call.world.memory.limit(Use::SharePartitions)),
+            call.world.now,
+        );
     }
     has_memory
 }

@@ -14,6 +14,7 @@ use storage::ReadAnswer;
 
 use super::dead_letters::DeadLetterQueue;
 use super::lease::Lease;
+use super::memory::failure_bytes;
 use super::reading::LogReader;
 use super::{CacheKey, GroupSettings, OperationKind, Outcome, RequestId, SharePartitions, Timer};
 use crate::limits::ClientKey;
@@ -49,8 +50,10 @@ pub(super) struct CachedPartition {
     /// The id of the latest turn in which it was the first partition of a response, or 0.
     pub turn: u64,
     pub reader: LogReader,
-    /// Its ranges that count beyond the memory of every cached partition.
+    /// Its reserved ranges that count beyond the memory of every cached partition.
     pub extra_ranges: usize,
+    /// The time of its latest committed write, and whether the share coordinator was crowded then.
+    pub crowding: Option<(i64, bool)>,
     pub waiters: BTreeSet<RequestId>,
     /// The members whose sessions have ended. One scan releases the records of all, before the state changes in any other way.
     pub departed: BTreeSet<Arc<str>>,
@@ -158,6 +161,7 @@ impl SharePartitions {
             latest_at_load: offset_of(partition, TimestampQuery::Latest),
             turn: 0,
             extra_ranges: 0,
+            crowding: None,
             reader: LogReader::new(group.settings.isolation),
             waiters: BTreeSet::new(),
             departed: BTreeSet::new(),
@@ -182,12 +186,12 @@ impl SharePartitions {
         if cached.dead_letters.is_waiting() {
             self.dead_letter_budget.stop_waiting(key);
         }
-        self.forget_failures(key.1, &cached.failures);
         self.runnable.extend(cached.waiters);
         self.unloaded.push(cached.generation);
         self.groups.entry(key.1).and_modify(|group| {
             group.partitions.remove(&key.0);
             group.extra_ranges -= cached.extra_ranges;
+            group.failure_bytes -= failure_bytes(&cached.failures);
         });
         self.remove_group_if_unused(key.1);
     }
@@ -292,15 +296,17 @@ impl SharePartitions {
         self.take_outputs(key, None, world);
     }
 
-    pub fn on_state_written(&mut self, id: u64, result: Result<(), ErrorCode>, world: &World<'_>) {
+    /// A success tells whether the share coordinator is crowded.
+    pub fn on_state_written(&mut self, id: u64, result: Result<bool, ErrorCode>, world: &World<'_>) {
         let Some(OperationKind::WriteState(write, waiting, renewal)) =
             self.operations.get(&id).map(|operation| operation.kind)
         else {
             return;
         };
-        let mut answer = result.map_err(client_error);
+        let mut answer = result.map(drop).map_err(client_error);
         if let Some((key, _)) = self.finish_operation(id) {
             result.err().into_iter().for_each(|code| self.report_state_failure(key, code, false));
+            result.into_iter().for_each(|is_crowded| self.note_crowding(key, is_crowded, world));
             // INVALID_REQUEST means that the group's offsets were deleted.
             if answer
                 .is_err_and(|code| code != ErrorCode::CoordinatorNotAvailable && code != ErrorCode::UnknownServerError)
@@ -338,7 +344,7 @@ impl SharePartitions {
             _ => return self.unload(key),
         }
         if cached.timer_ms <= world.now.mono_ms || !cached.departed.is_empty() {
-            self.due.count_scan(cached.extra_ranges);
+            self.due.count_scan(cached.state().map_or(0, SharePartition::range_count));
             cached.release_departed();
         }
         if cached.timer_ms <= world.now.mono_ms {

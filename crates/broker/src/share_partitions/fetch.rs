@@ -371,9 +371,9 @@ impl SharePartitions {
                 client,
             };
             limits.ranges_max = allowance.ranges_max(key, self, world);
-            let ranges = self.range_count(key);
+            let ranges = self.reserved_ranges(key);
             let progress = self.read(key, &fetch.session.member, limits, budget, replicas, world);
-            allowance.take_ranges(self.range_count(key).saturating_sub(ranges));
+            allowance.take_ranges(self.reserved_ranges(key).saturating_sub(ranges));
             match progress {
                 Ok(ReadProgress::Delivered(delivery)) => {
                     limits.max_records = if *is_isolated { 0 } else { limits.max_records - delivery.count() };
@@ -385,7 +385,7 @@ impl SharePartitions {
                     Some(wait) => return wait,
                     None => attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading },
                 },
-                Ok(ReadProgress::Nothing) if self.range_count(key) >= limits.ranges_max => {
+                Ok(ReadProgress::Nothing) if self.reserved_ranges(key) >= limits.ranges_max => {
                     allowance.report("left records out of a share fetch", self, world)
                 }
                 Ok(ReadProgress::NoMemory) => retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS),

@@ -120,8 +120,8 @@ pub(crate) struct SharePartitions {
     operations: BTreeMap<u64, Operation>,
     /// The generations of the partitions that were unloaded since the last drive, which cancels their waiting reads.
     unloaded: Vec<u64>,
-    /// The sum of the groups' [`Group::failure_bytes`].
-    failure_bytes: usize,
+    /// The latest time at which a share coordinator was crowded.
+    crowded_ms: Option<i64>,
     window_memory: WindowMemory,
     dead_letter_budget: DeadLetterBudget,
     outcomes: Vec<Outcome>,
@@ -304,7 +304,8 @@ impl SharePartitions {
         assert_eq!(self.groups.values().map(|group| group.partitions.len()).sum::<usize>(), self.partitions.len());
         let extra_ranges = self.partitions.values().map(|cached| cached.extra_ranges);
         assert_eq!(extra_ranges.sum::<usize>(), self.groups.values().map(|group| group.extra_ranges).sum::<usize>());
-        assert_eq!(self.groups.values().map(|group| group.failure_bytes).sum::<usize>(), self.failure_bytes);
+        let failures = self.partitions.values().map(|cached| memory::failure_bytes(&cached.failures));
+        assert_eq!(failures.sum::<usize>(), self.groups.values().map(|group| group.failure_bytes).sum::<usize>());
         assert_eq!(self.groups.len(), self.group_ids.len());
         assert!(self.groups.values().all(|group| !group.sessions.is_empty() || !group.partitions.is_empty()));
         assert!(self.is_active || (self.groups.is_empty() && self.requests.is_empty() && self.timers.is_empty()));

@@ -7,7 +7,6 @@ use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 
 use super::fetch::{Fetch, FetchParams};
-use super::memory::Allowance;
 use super::{Outcome, RequestId, SessionRef, SharePartitions, ShareResponse, Timer};
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::replicas::Replicas;
@@ -54,14 +53,8 @@ impl SharePartitions {
         request.response.lock_duration_ms = self.groups[&session.group].settings.delivery.lock_duration_ms;
         request.deadline_ms = if fetch.is_some() { deadline_ms } else { world.now.mono_ms };
         request.fetch = fetch;
-        let mut allowance = Allowance::of(&session);
         for (partition, acknowledgements) in acknowledgements {
-            let key = (partition, session.group);
-            let acknowledgements = acknowledgements.map_err(AcknowledgeError::from).and_then(|all| {
-                let state = self.partitions.get(&key).and_then(|cached| cached.state());
-                let added = state.map_or(0, |state| state.added_ranges(&all));
-                allowance.add_ranges(key, added, self, world).then_some(all).ok_or(AcknowledgeError::NO_MEMORY)
-            });
+            let acknowledgements = acknowledgements.map_err(AcknowledgeError::from);
             self.acknowledge(id, &session, partition, acknowledgements, world);
         }
         if closes_session {

@@ -6,7 +6,7 @@ use protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use super::limits::small_node;
 use super::*;
 
-fn joining(group: &str) -> ConsumerGroupHeartbeatRequest<'static> {
+pub(super) fn joining(group: &str) -> ConsumerGroupHeartbeatRequest<'static> {
     ConsumerGroupHeartbeatRequest {
         group_id: group.to_owned().into(),
         member_id: "m".into(),
@@ -28,7 +28,10 @@ impl Cluster {
     }
 
     /// Returns the error, the member's epoch and the number of its partitions.
-    fn consumer_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest<'_>) -> (ErrorCode, i32, usize) {
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest<'_>,
+    ) -> (ErrorCode, i32, usize) {
         let response = self.ask(1, ApiKey::ConsumerGroupHeartbeat, 1, request);
         let (_, response) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&response, 1).unwrap();
         let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
@@ -64,6 +67,7 @@ fn ids_that_records_would_repeat_are_limited() {
 #[test]
 fn a_client_beyond_its_share_gets_no_new_assignment_and_keeps_its_members() {
     let (mut cluster, _) = small_node();
+    cluster.occupy(1, 128 << 20);
     cluster.reconnect_from(1);
     let waiting = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(vec!["later".into()]), ..joining("g") };
     let (_, member_epoch, _) = cluster.consumer_heartbeat(&waiting);

@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// The host and the reason of each client that `why` names.
-    fn limited_clients(&mut self) -> Vec<(String, String)> {
+    pub(super) fn limited_clients(&mut self) -> Vec<(String, String)> {
         self.run(100);
         let events = self.node(1).unwrap().recording().events.into_iter();
         let limited = events.filter_map(|event| match event.kind {
@@ -225,64 +225,6 @@ fn searches_by_timestamp_are_answered_in_steps() {
         let (_, response) = decode_response::<ListOffsetsRequest<'_>>(&response, 8).unwrap();
         assert_eq!(response.topics[0].partitions.iter().filter(|part| part.error_code == 0).count(), 30);
     }
-}
-
-#[test]
-fn a_client_whose_offsets_grow_locks_out_nobody() {
-    let (mut cluster, _) = small_node();
-    cluster.reconnect_from(1);
-    let groups = || (0..100).map(|number| format!("g{number}"));
-    assert!(groups().all(|group| cluster.commit_with(&group, 0) == ErrorCode::None));
-    assert!(groups().any(|group| cluster.commit_much(&group) == ErrorCode::InvalidCommitOffsetSize));
-    cluster.reconnect_from(2);
-    assert_eq!(cluster.commit_much("of-a-neighbour"), ErrorCode::None);
-}
-
-#[test]
-fn a_client_that_fills_the_coordinators_can_add_nothing_but_others_can() {
-    let (mut cluster, _) = small_node();
-    cluster.reconnect_from(1);
-    let accepted = (0..100).take_while(|number| cluster.commit_much(&format!("g{number}")) == ErrorCode::None).count();
-    assert!((45..60).contains(&accepted), "{accepted} MB of 64 were accepted");
-    assert_eq!(cluster.commit_much("another"), ErrorCode::InvalidCommitOffsetSize);
-    assert_eq!(cluster.commit_much("g0"), ErrorCode::None, "its groups keep working");
-    assert!(
-        matches!(&cluster.limited_clients()[..], [(host, why), ..] if host == "10.0.0.1" && why.contains("groups"))
-    );
-    cluster.reconnect_from(2);
-    assert_eq!(cluster.commit_much("of-a-neighbour"), ErrorCode::None);
-    let before = cluster.memory_of("coordinators");
-    cluster.kill(1);
-    cluster.start(1);
-    cluster.run(20_000);
-    assert_eq!(cluster.memory_of("coordinators"), before, "a load counts the same");
-    let groups_names =
-        (0..accepted).map(|number| format!("g{number}").into()).chain(["of-a-neighbour".into()]).collect();
-    cluster.ask(1, ApiKey::DeleteGroups, 2, &DeleteGroupsRequest { groups_names, ..Default::default() });
-    assert_eq!(cluster.memory_of("coordinators"), 0);
-}
-
-#[test]
-fn long_names_in_heartbeats_count_as_growth() {
-    let (mut cluster, _) = small_node();
-    cluster.reconnect_from(1);
-    let heartbeat = |cluster: &mut Cluster, group: usize, member_epoch: i32| {
-        let (group_id, member_id) = (format!("c{group}").into(), "m".into());
-        let mut request = ConsumerGroupHeartbeatRequest { group_id, member_id, member_epoch, ..Default::default() };
-        if member_epoch == 0 {
-            (request.rebalance_timeout_ms, request.topic_partitions) = (60_000, Some(Vec::new()));
-            request.subscribed_topic_names = Some(vec!["none".into()]);
-        } else {
-            request.rack_id = Some("r".repeat(32_000).into());
-        }
-        let response = cluster.ask(1, ApiKey::ConsumerGroupHeartbeat, 1, &request);
-        let (_, response) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&response, 1).unwrap();
-        (ErrorCode::from_i16(response.error_code), response.member_epoch)
-    };
-    let epochs: Vec<i32> = (0..1_300).map(|group| heartbeat(&mut cluster, group, 0).1).collect();
-    (0..100).take_while(|number| cluster.commit_much(&format!("g{number}")) == ErrorCode::None).count();
-    let mut codes = epochs.into_iter().enumerate().map(|(group, epoch)| heartbeat(&mut cluster, group, epoch).0);
-    assert_eq!(codes.find(|code| *code != ErrorCode::None), Some(ErrorCode::GroupMaxSizeReached));
 }
 
 #[test]

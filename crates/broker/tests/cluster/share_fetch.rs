@@ -432,11 +432,12 @@ fn a_fetch_returns_once_its_partitions_have_min_bytes() {
 
 #[test]
 fn one_client_leaves_sessions_and_memory_for_another() {
-    // Empty sessions reach the limit on their number, and those with unknown partitions the 16 MiB of the smallest budget.
+    // Empty sessions reach the limit on their number, and those with unknown partitions the 16 MiB that are left.
     for partitions in [0, 1_000] {
         let (mut cluster, topic) =
             queue_with(1, "group.share.max.share.sessions=300\nzwirn.memory.max.bytes=1\n", 1, &[]);
         cluster.append(topic, 0);
+        cluster.occupy(1, 176 << 20);
         let (heavy, now) = (ConnId(1 << 40), cluster.now);
         cluster.node(1).expect("it runs").accepted(heavy, 0, [10, 0, 0, 9].into(), now);
         for number in 0..310 {
@@ -464,6 +465,7 @@ fn used(cluster: &mut Cluster) -> usize {
 #[test]
 fn groups_without_partitions_and_waiting_fetches_count_as_memory() {
     let (mut cluster, topic) = queue_with(1, "zwirn.memory.max.bytes=1\n", 1, &[]);
+    cluster.occupy(1, 176 << 20);
     let conn = cluster.connect(1, 0);
     open(&mut cluster, conn, ("g", "m"), (Uuid([7; 16]), 1_000), 0);
     cluster.run(5_000);
@@ -473,7 +475,7 @@ fn groups_without_partitions_and_waiting_fetches_count_as_memory() {
         open(&mut cluster, conn, (&format!("{number:01024}"), "m"), (topic, 0), 0);
     }
     assert!(used(&mut cluster) >= before + 600 * 1_024);
-    // Sessions with partitions fill most of the share, and those without any use up the rest.
+    // Sessions with partitions fill most of the 16 MiB, and those without any use up the rest.
     for number in 0..90 {
         open(&mut cluster, conn, (&format!("wide-{number}"), "m"), (Uuid([7; 16]), 1_000), 0);
     }
@@ -505,11 +507,13 @@ fn the_failures_that_the_page_shows_count_as_memory() {
 fn ranges_in_flight_count_as_memory() {
     let (mut cluster, topic) = queue(1, 30, &[]);
     let mut consumer = cluster.share_consumer("m", topic);
-    cluster.share_fetch(&mut consumer, 30, &[]);
-    let before = used(&mut cluster);
+    cluster.share_fetch(&mut consumer, 1, &[]);
+    let idle = used(&mut cluster);
+    cluster.share_fetch(&mut consumer, 29, &[]);
+    let reserved = used(&mut cluster);
     let every_other: Vec<_> = (1..15).map(|at| (2 * at, 2 * at, ACCEPT)).collect();
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &every_other).acknowledge_error, 0);
-    assert!(used(&mut cluster) >= before + 3_000);
+    assert!(reserved >= used(&mut cluster) && used(&mut cluster) >= idle + 3_000);
     cluster.disconnect(&consumer);
     cluster.run(500);
     assert_eq!(used(&mut cluster), 0);

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::error::ErrorCode;
+use protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use protocol::messages::{JoinGroupRequest, SyncGroupRequest};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -12,6 +14,7 @@ use crate::embedded_protocol::{CONSUMER_PROTOCOL, read_assignment, read_subscrip
 use crate::events::{ClientInfo, RebalanceEvent};
 use crate::footprint::{of_client, of_protocols, of_texts};
 use crate::machine::Token;
+use crate::small_map::SmallMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GroupState {
@@ -93,7 +96,7 @@ pub(crate) struct ClassicGroup {
     pub consumed: Option<BTreeSet<String>>,
     pub generation: i32,
     pub leader: Option<String>,
-    pub members: BTreeMap<String, Member>,
+    pub members: SmallMap<String, Member>,
     /// Instance id → member id (KIP-345).
     pub static_members: BTreeMap<String, String>,
     /// Member ids that were handed out but not yet used to join, with their deadlines (KIP-394).
@@ -116,7 +119,7 @@ pub(crate) struct ClassicGroup {
     /// The time of the last state change. Records written before Kafka 2.1 do not have it.
     pub state_since_ms: Option<i64>,
     /// The number of members that support each protocol.
-    protocol_counts: BTreeMap<String, usize>,
+    protocol_counts: SmallMap<String, usize>,
     /// The number of members that wait for their JoinGroup response.
     joined: usize,
     /// The sum of [`Member::record_bytes`].
@@ -135,7 +138,7 @@ impl ClassicGroup {
             consumed: None,
             generation: 0,
             leader: None,
-            members: BTreeMap::new(),
+            members: SmallMap::new(),
             static_members: BTreeMap::new(),
             pending: BTreeMap::new(),
             join_end_ms: i64::MAX,
@@ -147,7 +150,7 @@ impl ClassicGroup {
             rebalances_on_load: false,
             is_loaded: false,
             state_since_ms: Some(now.wall_ms),
-            protocol_counts: BTreeMap::new(),
+            protocol_counts: SmallMap::new(),
             joined: 0,
             members_bytes: 0,
             wake_ms: i64::MAX,
@@ -169,6 +172,33 @@ impl ClassicGroup {
 
     pub fn members_bytes(&self) -> usize {
         self.members_bytes
+    }
+
+    /// Whether a member joins again with no more than the group has for it.
+    pub fn has_room_for_join(&self, request: &JoinGroupRequest<'_>) -> bool {
+        let instance = request.group_instance_id.as_deref();
+        let id = instance.and_then(|id| self.static_members.get(id)).map_or(&*request.member_id, String::as_str);
+        self.members.get(id).is_some_and(|member| {
+            let is_no_larger = |(new, (name, metadata)): (&JoinGroupRequestProtocol<'_>, &(String, Vec<u8>))| {
+                *new.name == **name && new.metadata.len() <= metadata.len()
+            };
+            member.instance.as_deref() == instance
+                && request.protocols.len() <= member.protocols.len()
+                && request.protocols.iter().zip(&member.protocols).all(is_no_larger)
+        })
+    }
+
+    /// Whether the new assignments are no larger than the current ones.
+    pub fn has_room_for_sync(&self, request: &SyncGroupRequest<'_>) -> bool {
+        let new = || request.assignments.iter().map(|given| &given.assignment[..]);
+        new().map(<[u8]>::len).sum::<usize>() <= self.members.values().map(|member| member.assignment.len()).sum()
+            && self.partitions_in(new()) <= self.partitions_in(self.members.values().map(|it| &it.assignment[..]))
+    }
+
+    /// The number of partitions in these assignments, or 0 if the members are not consumers.
+    pub fn partitions_in<'a>(&self, assignments: impl Iterator<Item = &'a [u8]>) -> usize {
+        let assignments = assignments.filter(|_| self.has_consumer_protocol()).filter_map(read_assignment);
+        assignments.flat_map(|it| it.assigned_partitions).map(|topic| topic.partitions.len()).sum()
     }
 
     pub fn all_joined(&self) -> bool {
@@ -206,7 +236,7 @@ impl ClassicGroup {
         names.dedup();
         for name in names {
             if is_added {
-                *self.protocol_counts.entry(name.clone()).or_default() += 1;
+                *self.protocol_counts.get_or_default(name.clone()) += 1;
             } else if let Some(count) = self.protocol_counts.get_mut(name) {
                 *count -= 1;
                 if *count == 0 {

@@ -24,7 +24,7 @@ pub(crate) use self::records::parse_record;
 pub(crate) use self::sync::refuse_sync;
 use crate::cluster::ClusterView;
 use crate::context::Context;
-use crate::footprint::{of_client, of_named, of_names, of_protocols, of_texts};
+use crate::footprint::{allocated, of_client, of_named, of_names, of_protocols, of_small, of_texts};
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -84,18 +84,28 @@ impl GroupKind for ClassicGroup {
         self.members.contains_key(id) || self.pending.contains_key(id)
     }
 
+    fn has_instance(&self, id: &str) -> bool {
+        self.static_members.contains_key(id)
+    }
+
+    fn partition_count(&self) -> usize {
+        self.partitions_in(self.members.values().map(|member| &member.assignment[..]))
+    }
+
     fn bytes(&self) -> usize {
         // The indexes of static members and of protocols repeat the names.
-        let of_members = of_named(&self.members, |member| {
+        let of_members = of_small(&self.members, |member| {
             let names: usize = member.protocols.iter().map(|(name, _)| name.len() + 64).sum();
             2 * of_texts([&member.instance])
                 + of_client(&member.client)
                 + of_protocols(&member.protocols)
                 + names
-                + member.assignment.len()
+                + allocated(member.assignment.len())
         });
         // A timer can end the join phase, so the set of topics is counted before it is built.
-        let next_consumed = self.members_bytes() + (16 * self.members_bytes()).min(64 * group::CONSUMED_TOPICS_MAX);
+        let listed: usize =
+            self.members.values().flat_map(|it| &it.protocols).map(|(_, metadata)| metadata.len()).sum();
+        let next_consumed = listed + (16 * listed).min(64 * group::CONSUMED_TOPICS_MAX);
         of_members
             + of_names(&self.unsynced)
             + of_named(&self.static_members, String::len)
@@ -128,7 +138,7 @@ impl GroupKind for ClassicGroup {
     /// Tells waiting members to rejoin. They then find the group that replaces this one.
     fn on_removed(&mut self, cx: &mut Context) {
         cx.cancel_timer(&self.id, &mut self.wake_ms);
-        for (id, member) in &mut self.members {
+        for (id, member) in self.members.iter_mut() {
             if let Some(token) = member.awaiting_join.take() {
                 refuse_join(token, ErrorCode::RebalanceInProgress, id.clone(), cx);
             }

@@ -89,7 +89,7 @@ impl ClassicGroup {
         self.set_state(GroupState::Stable, now);
         self.is_writing = false;
         let mut responses = Vec::new();
-        for (id, member) in &mut self.members {
+        for (id, member) in self.members.iter_mut() {
             member.assignment = assignments.remove(id).unwrap_or_default();
             member.touch(now);
             if let Some(token) = member.awaiting_sync.take() {

@@ -1,8 +1,6 @@
 //! Each change to a group's persistent state is one record. Request handlers and the replay apply changes through the
 //! same code, so a new coordinator rebuilds exactly the state that the old one had.
 
-use std::collections::BTreeMap;
-
 use protocol::enums::member_epoch;
 use protocol::messages::consumer_group_current_member_assignment_value::TopicPartitions;
 use protocol::messages::consumer_group_member_metadata_value::{ClassicMemberMetadata, ClassicProtocol};
@@ -12,6 +10,7 @@ use protocol::messages::*;
 use super::group::{ConsumerGroup, CurrentAssignment, MemberInfo, OwnedPartitions, Partitions, ResolvedRegex};
 use crate::context::Context;
 use crate::records::{Record, record};
+use crate::small_map::SmallMap;
 
 /// A value of `None` is a tombstone.
 #[derive(Clone, Debug, PartialEq)]
@@ -248,7 +247,7 @@ fn info_value(info: &MemberInfo) -> ConsumerGroupMemberMetadataValue<'_> {
 
 fn current_value(current: &CurrentAssignment) -> ConsumerGroupCurrentMemberAssignmentValue {
     let partitions = |owned: &OwnedPartitions| {
-        let topic = |(topic, partitions): (&_, &BTreeMap<i32, i32>)| TopicPartitions {
+        let topic = |(topic, partitions): (&_, &SmallMap<i32, i32>)| TopicPartitions {
             topic_id: *topic,
             partitions: partitions.keys().copied().collect(),
             assignment_epochs: Some(partitions.values().copied().collect()),

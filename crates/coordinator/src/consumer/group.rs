@@ -1,6 +1,7 @@
 //! The state of a consumer group: its members, their current assignments and their target assignments.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -9,11 +10,12 @@ use crate::cluster::{ClusterView, metadata_hash};
 use crate::context::Context;
 use crate::events::{ClientInfo, RebalanceEvent};
 use crate::kind::GroupKind;
+use crate::small_map::SmallMap;
 
 /// Partitions by topic.
 pub type Partitions = BTreeMap<Uuid, BTreeSet<i32>>;
 /// Partitions by topic, each with the epoch in which it was assigned to its owner.
-pub(crate) type OwnedPartitions = BTreeMap<Uuid, BTreeMap<i32, i32>>;
+pub(crate) type OwnedPartitions = SmallMap<Uuid, SmallMap<i32, i32>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerGroupState {
@@ -170,14 +172,16 @@ pub(crate) struct ConsumerGroup {
     pub assigned_at_ms: i64,
     /// No member has left after this wall-clock time.
     pub departure_ms: Option<i64>,
-    pub members: BTreeMap<String, ConsumerMember>,
-    pub target: BTreeMap<String, Partitions>,
+    pub members: SmallMap<String, ConsumerMember>,
+    pub target: SmallMap<String, Partitions>,
+    /// The partitions of the last assignment. Their memory stays reserved when a member leaves, so that the others can take over.
+    pub partition_count: usize,
     /// Instance id → member id.
     pub static_members: BTreeMap<String, String>,
     pub regexes: BTreeMap<String, ResolvedRegex>,
     /// The expressions that a worker matches or has matched. They are not stored.
     pub slow_regexes: BTreeMap<String, super::SlowRegex>,
-    owners: BTreeMap<Uuid, BTreeMap<i32, String>>,
+    owners: SmallMap<Uuid, SmallMap<i32, Arc<String>>>,
     /// The context's `topics_version` when the metadata hash was last checked.
     pub checked_topics_version: Option<u64>,
     /// The time of the group's timer. It is never later than any member's deadline.
@@ -194,12 +198,13 @@ impl ConsumerGroup {
             assignment_epoch: 1,
             assigned_at_ms: 0,
             departure_ms: None,
-            members: BTreeMap::new(),
-            target: BTreeMap::new(),
+            members: SmallMap::new(),
+            target: SmallMap::new(),
+            partition_count: 0,
             static_members: BTreeMap::new(),
             regexes: BTreeMap::new(),
             slow_regexes: BTreeMap::new(),
-            owners: BTreeMap::new(),
+            owners: SmallMap::new(),
             checked_topics_version: None,
             wake_ms: i64::MAX,
         }
@@ -218,11 +223,11 @@ impl ConsumerGroup {
     }
 
     pub fn owner(&self, topic: Uuid, partition: i32) -> Option<&str> {
-        self.owners.get(&topic)?.get(&partition).map(String::as_str)
+        self.owners.get(&topic)?.get(&partition).map(|owner| owner.as_str())
     }
 
     pub fn set_info(&mut self, id: &str, info: MemberInfo) {
-        let member = self.members.entry(id.to_owned()).or_default();
+        let member = self.members.get_or_default(id.to_owned());
         // A member that rejoins with another instance id releases its old one.
         if let Some(old) = &member.info.instance
             && self.static_members.get(old).is_some_and(|known| known == id)
@@ -236,25 +241,26 @@ impl ConsumerGroup {
     }
 
     pub fn set_current(&mut self, id: &str, current: CurrentAssignment) {
-        let member = self.members.entry(id.to_owned()).or_default();
+        let member = self.members.get_or_default(id.to_owned());
         let before = std::mem::replace(&mut member.current, current);
         for (topic, partitions) in before.assigned.iter().chain(&before.revoking) {
             self.disown(id, *topic, partitions);
         }
         let Some(member) = self.members.get(id) else { return };
+        let owner = Arc::new(id.to_owned());
         for (topic, partitions) in member.current.assigned.iter().chain(&member.current.revoking) {
-            let owners = self.owners.entry(*topic).or_default();
+            let owners = self.owners.get_or_default(*topic);
             for partition in partitions.keys() {
-                owners.insert(*partition, id.to_owned());
+                owners.insert(*partition, owner.clone());
             }
         }
     }
 
     /// Removes those of the partitions from `owners` that this member owns.
-    fn disown(&mut self, id: &str, topic: Uuid, partitions: &BTreeMap<i32, i32>) {
+    fn disown(&mut self, id: &str, topic: Uuid, partitions: &SmallMap<i32, i32>) {
         let Some(owners) = self.owners.get_mut(&topic) else { return };
         for partition in partitions.keys() {
-            if owners.get(partition).is_some_and(|owner| owner == id) {
+            if owners.get(partition).is_some_and(|owner| **owner == id) {
                 owners.remove(partition);
             }
         }
@@ -268,9 +274,9 @@ impl ConsumerGroup {
         let owners = &self.owners;
         let is_of = |id: &str, topic: &Uuid, partition: &i32| {
             let owner = owners.get(topic).and_then(|partitions| partitions.get(partition));
-            owner.is_some_and(|owner| owner == id)
+            owner.is_some_and(|owner| **owner == id)
         };
-        for (id, member) in &mut self.members {
+        for (id, member) in self.members.iter_mut() {
             let current = &mut member.current;
             for owned in [&mut current.assigned, &mut current.revoking] {
                 owned.retain(|topic, partitions| {
@@ -290,6 +296,9 @@ impl ConsumerGroup {
 
     pub fn remove_member(&mut self, id: &str) {
         self.set_current(id, CurrentAssignment::default());
+        if self.members.len() == 1 {
+            self.partition_count = 0;
+        }
         if let Some(member) = self.members.remove(id) {
             if let Some(instance) = member.info.instance {
                 if self.static_members.get(&instance).is_some_and(|known| known == id) {
@@ -297,6 +306,10 @@ impl ConsumerGroup {
                 }
             }
         }
+    }
+
+    pub fn count_partitions(&mut self) {
+        self.partition_count = self.target.values().flat_map(BTreeMap::values).map(BTreeSet::len).sum();
     }
 
     pub fn static_member(&self, instance: &str) -> Option<(&str, &ConsumerMember)> {
@@ -360,7 +373,7 @@ impl ConsumerGroup {
             }
             assert!(self.wake_ms <= member.deadline(), "the timer would miss a deadline of {id}");
         }
-        assert_eq!(owned, self.owners.values().map(BTreeMap::len).sum::<usize>(), "the owner index has stale entries");
+        assert_eq!(owned, self.owners.values().map(SmallMap::len).sum::<usize>(), "the owner index has stale entries");
         assert!(self.assignment_epoch <= self.epoch, "the assignment epoch exceeds the group epoch");
         for (instance, id) in &self.static_members {
             let member = self.members.get(id).expect("a static member is a member");

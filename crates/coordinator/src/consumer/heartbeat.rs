@@ -3,8 +3,6 @@
 //! All validation happens before the first change. Every change becomes a record, and the response is sent once all
 //! records are committed.
 
-use std::collections::BTreeMap;
-
 use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
 use protocol::messages::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -25,6 +23,7 @@ use crate::config::GroupConfig;
 use crate::context::Context;
 use crate::events::{ClientInfo, RebalanceEvent};
 use crate::kind::{GroupKind, check_subscriptions};
+use crate::small_map::SmallMap;
 
 /// The error code and message for a refused request.
 pub(crate) struct Refusal(pub ErrorCode, pub String);
@@ -368,9 +367,7 @@ impl ConsumerGroup {
                 },
             });
         }
-        if cx.sender.may_assign {
-            self.maybe_assign(cluster, changes, &cx.config, now);
-        }
+        self.maybe_assign(cluster, changes, cx, now);
         let step = ReconcileStep {
             group: self,
             member_id: &update.id,
@@ -418,11 +415,17 @@ impl ConsumerGroup {
         self.assigned_at_ms != 0 && (0..cluster.group_settings(&self.id).assignment_interval_ms).contains(&age_ms)
     }
 
-    fn maybe_assign(&mut self, cluster: &dyn ClusterView, changes: &mut Changes, config: &GroupConfig, now: Now) {
+    fn maybe_assign(&mut self, cluster: &dyn ClusterView, changes: &mut Changes, cx: &Context, now: Now) {
         if self.assignment_epoch >= self.epoch || self.delays_assignment(cluster, now) {
             return;
         }
-        let assignor = self.effective_assignor(config);
+        let count_of = |topic: &str| usize::try_from(cluster.partition_count(cluster.topic_id(topic)?)?).ok();
+        if !cx.sender.may_assign
+            && self.subscribed_topics().into_iter().filter_map(count_of).sum::<usize>() > self.partition_count
+        {
+            return;
+        }
+        let assignor = self.effective_assignor(&cx.config);
         let subscriptions = Subscriptions::of(self, assignor, cluster);
         let members = self.members.iter().enumerate().map(|(at, (id, member))| MemberSpec {
             id,
@@ -436,6 +439,7 @@ impl ConsumerGroup {
                 changes.make(self, Change::Target(id, Some(target)));
             }
         }
+        self.count_partitions();
         let epoch = self.epoch;
         changes.make(self, Change::Assignment(Some((epoch, now.wall_ms))));
         tracing::info!(
@@ -525,7 +529,7 @@ fn set_revoke_timer(group: &mut ConsumerGroup, id: &str, now: Now) {
 }
 
 fn assignment(owned: &OwnedPartitions) -> Assignment {
-    let topic = |(topic, partitions): (&Uuid, &BTreeMap<i32, i32>)| TopicPartitions {
+    let topic = |(topic, partitions): (&Uuid, &SmallMap<i32, i32>)| TopicPartitions {
         topic_id: *topic,
         partitions: partitions.keys().copied().collect(),
         ..Default::default()

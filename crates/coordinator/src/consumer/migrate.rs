@@ -86,6 +86,7 @@ impl ConsumerGroup {
         // DIFFERS: After an upgrade, a cooperative member keeps the partitions that its last JoinGroup reported as owned, because it
         // reads them during a rebalance. Kafka converts only the assignment, and can give those partitions to a second member.
         claims.iter().for_each(|(id, owned)| group.give_free_partitions(id, owned, cluster));
+        group.count_partitions();
         Ok(group)
     }
 

@@ -42,12 +42,22 @@ use self::resolve::SlowRegex;
 use crate::cluster::ClusterView;
 use crate::context::Context;
 use crate::embedded_protocol::CONSUMER_PROTOCOL;
-use crate::footprint::{of_client, of_map, of_named, of_names, of_nested, of_protocols, of_set, of_texts};
+use crate::footprint::{of_client, of_named, of_names, of_nested, of_protocols, of_set, of_small, of_text, of_texts};
 use crate::kind::{Committer, GroupKind, RetentionStart, union};
 use crate::records::Record;
+use crate::small_map::SmallMap;
 
 /// The group type of consumer groups.
 pub const CONSUMER: &str = "consumer";
+/// The least that a partition takes in a target, in a current assignment and in the index of owners.
+const PARTITION_BYTES: usize = 32;
+
+/// The memory of a member's partitions of one topic, in its current assignment and in the index of owners.
+fn of_owned(partitions: usize) -> usize {
+    2 * size_of::<(Uuid, SmallMap<i32, i32>)>()
+        + SmallMap::<i32, i32>::bytes_for(partitions)
+        + SmallMap::<i32, usize>::bytes_for(partitions)
+}
 
 impl GroupKind for ConsumerGroup {
     fn type_name(&self) -> &'static str {
@@ -66,22 +76,30 @@ impl GroupKind for ConsumerGroup {
         self.members.contains_key(id)
     }
 
+    fn has_instance(&self, id: &str) -> bool {
+        self.static_members.contains_key(id)
+    }
+
+    fn partition_count(&self) -> usize {
+        self.partition_count
+    }
+
     fn bytes(&self) -> usize {
-        let of_members = self.members.iter().map(|(id, member)| {
-            let (info, current) = (&member.info, &member.current);
-            let owned = current.assigned.values().chain(current.revoking.values());
-            // The index of owners has the member's id for each partition. A target counts before the member has reached it.
-            let of_topic = |partitions: usize| 450 + partitions * (80 + id.len());
-            let target = self.target.get(id).into_iter().flatten().map(|(_, partitions)| of_topic(partitions.len()));
-            let of_partitions = owned.map(|owned| of_topic(owned.len())).sum::<usize>().max(target.sum());
-            let of_classic = info.classic.as_ref().map_or(0, |classic| of_protocols(&classic.protocols));
-            let of_strings =
-                id.len() + info.regex.len() + of_texts([&info.instance, &info.rack]) + of_client(&info.client);
-            of_partitions + of_map(&current.assigned) + of_classic + of_strings + of_names(&info.topics)
+        let of_partitions = self.members.iter().map(|(id, member)| {
+            let owned = member.current.assigned.values().chain(member.current.revoking.values());
+            // A target counts before the member has reached it. The index of owners has one more copy of the member's id.
+            let target = self.target.get(id).into_iter().flatten().map(|(_, partitions)| of_owned(partitions.len()));
+            owned.map(|owned| of_owned(owned.len())).sum::<usize>().max(target.sum()) + 48 + of_text(id)
         });
-        of_members.sum::<usize>()
-            + of_map(&self.members)
-            + of_named(&self.target, |target| of_nested(target, of_set))
+        let of_partitions = of_partitions.sum::<usize>() + of_small(&self.target, |target| of_nested(target, of_set));
+        let of_members = of_small(&self.members, |member| {
+            let info = &member.info;
+            let of_classic = info.classic.as_ref().map_or(0, |classic| of_protocols(&classic.protocols));
+            let of_strings = of_text(&info.regex) + of_texts([&info.instance, &info.rack]) + of_client(&info.client);
+            of_classic + of_strings + of_names(&info.topics)
+        });
+        of_members
+            + of_partitions.max(self.partition_count * PARTITION_BYTES)
             + of_named(&self.static_members, String::len)
             + of_named(&self.regexes, |regex| of_names(&regex.topics))
             + of_named(&self.slow_regexes, SlowRegex::bytes)

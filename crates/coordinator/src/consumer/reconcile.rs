@@ -1,12 +1,13 @@
 //! Computes a member's next step from its current assignment to its target (Kafka's `CurrentAssignmentBuilder`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use faults::Fault;
 use protocol::wire::Uuid;
 
 use super::group::{ConsumerGroup, CurrentAssignment, MemberState, OwnedPartitions, Partitions};
 use crate::cluster::ClusterView;
+use crate::small_map::SmallMap;
 
 /// The inputs of one reconciliation step.
 pub(crate) struct ReconcileStep<'a> {
@@ -71,7 +72,9 @@ impl ReconcileStep<'_> {
         }
         for topic in gone {
             let partitions = next.assigned.remove(&topic).unwrap_or_default();
-            next.revoking.entry(topic).or_default().extend(partitions);
+            next.revoking
+                .get_or_default(topic)
+                .extend(partitions.iter().map(|(partition, since)| (*partition, *since)));
         }
         next.previous_epoch = next.epoch;
         if self.still_owns(&next.revoking) {
@@ -89,13 +92,13 @@ impl ReconcileStep<'_> {
         let mut waits = false;
         let topics: BTreeSet<Uuid> = self.target.keys().chain(current.assigned.keys()).copied().collect();
         for topic in topics {
-            let none = BTreeMap::new();
+            let none = SmallMap::new();
             let owned = current.assigned.get(&topic).unwrap_or(&none);
             let target = self.target.get(&topic).filter(|_| self.is_subscribed(topic));
             for (partition, since) in owned {
                 let keeps = target.is_some_and(|target| target.contains(partition));
                 let side = if keeps { &mut assigned } else { &mut revoking };
-                side.entry(topic).or_default().insert(*partition, *since);
+                side.get_or_default(topic).insert(*partition, *since);
             }
             for partition in target.into_iter().flatten().filter(|p| !owned.contains_key(p)) {
                 match self.group.owner(topic, *partition) {
@@ -110,7 +113,7 @@ impl ReconcileStep<'_> {
             return CurrentAssignment { epoch, previous_epoch: current.epoch, state, assigned, revoking };
         }
         for (topic, partition) in free {
-            assigned.entry(topic).or_default().insert(partition, self.target_epoch);
+            assigned.get_or_default(topic).insert(partition, self.target_epoch);
         }
         let state = if waits { MemberState::UnreleasedPartitions } else { MemberState::Stable };
         CurrentAssignment {

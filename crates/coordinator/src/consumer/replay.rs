@@ -1,7 +1,5 @@
 //! Decodes the records of consumer groups and repairs a group after the replay.
 
-use std::collections::BTreeMap;
-
 use protocol::codec::Record as _;
 use protocol::messages::consumer_group_current_member_assignment_value::TopicPartitions;
 use protocol::messages::*;
@@ -70,6 +68,7 @@ impl ConsumerGroup {
         self.target.retain(|id, _| self.members.contains_key(id));
         self.assignment_epoch = self.assignment_epoch.min(self.epoch);
         self.drop_duplicate_owners();
+        self.count_partitions();
         for member in self.members.values_mut() {
             let classic = member.info.classic.as_ref().map(|classic| i64::from(classic.session_timeout_ms));
             member.session_end_ms = now.mono_ms + classic.unwrap_or(session_timeout_ms);
@@ -109,7 +108,7 @@ fn current_of(value: &ConsumerGroupCurrentMemberAssignmentValue) -> CurrentAssig
         for topic in listed {
             // Coordinators before Kafka 4.3 wrote no epochs.
             let epochs = topic.assignment_epochs.as_ref().filter(|epochs| epochs.len() == topic.partitions.len());
-            let partitions: &mut BTreeMap<i32, i32> = owned.entry(topic.topic_id).or_default();
+            let partitions = owned.get_or_default(topic.topic_id);
             for (at, partition) in topic.partitions.iter().enumerate() {
                 let epoch = epochs.and_then(|epochs| epochs.get(at)).copied();
                 partitions.insert(*partition, epoch.unwrap_or(value.member_epoch.max(0)));

@@ -133,10 +133,10 @@ mod tests {
         };
         let (ranges, counts) = sampled(&group, Assignor::Range);
         assert_eq!(ranges, assign(&group, Assignor::Range, &counts, |_| &all));
-        group.target = sampled(&group, Assignor::Uniform).0;
+        group.target = sampled(&group, Assignor::Uniform).0.into_iter().collect();
         let loads = Vec::from_iter(group.target.values().map(|own| own.values().flatten().count() as i32));
         assert_eq!(loads.iter().sum::<i32>(), counts.values().sum::<i32>());
         assert!(loads.iter().all(|load| (1..=4).contains(load)), "{loads:?}");
-        assert_eq!(sampled(&group, Assignor::Uniform).0, group.target);
+        assert!(sampled(&group, Assignor::Uniform).0.iter().eq(&group.target));
     }
 }

@@ -8,7 +8,7 @@ use protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 use protocol::wire::Uuid;
 
 use super::committed::offset_record;
-use super::{CommittedOffset, OffsetStore, TopicPartition, uncommitted_of};
+use super::{CommittedOffset, OffsetStore, OffsetView, TopicPartition, uncommitted_of};
 use crate::cluster::ClusterView;
 use crate::context::{Context, OnCommit, Response};
 use crate::events::{ShardEvent, topic_names};
@@ -24,7 +24,7 @@ pub(crate) struct DeletedTopics {
 
 impl DeletedTopics {
     /// An offset without a topic id matches too.
-    pub fn has_id(&self, offset: &CommittedOffset) -> bool {
+    pub fn has_id(&self, offset: &OffsetView<'_>) -> bool {
         offset.topic_id.is_zero() || self.ids.contains(&offset.topic_id)
     }
 }
@@ -88,7 +88,7 @@ impl OffsetStore {
         &'a self,
         id: &'a str,
         cx: &'a Context,
-    ) -> impl Iterator<Item = (&'a str, i32, &'a CommittedOffset)> {
+    ) -> impl Iterator<Item = (&'a str, i32, OffsetView<'a>)> {
         self.of_group(id).chain(self.pending.of_group(id)).chain(uncommitted_of(id, cx))
     }
 
@@ -115,7 +115,7 @@ impl OffsetStore {
         for (topic, partition, offset) in self.of_group(group).filter(|(.., offset)| offset.topic_id.is_zero()) {
             // The new record would win over the offset of an open transaction.
             if let Some(topic_id) = cluster.topic_id(topic).filter(|_| !self.pending.has(group, topic, partition)) {
-                let offset = CommittedOffset { topic_id, written, ..offset.clone() };
+                let offset = CommittedOffset { topic_id, written, ..offset.with_metadata(offset.metadata.to_owned()) };
                 records.push(offset_record(group, topic, partition, Some(&offset.to_value())));
                 offsets.push((topic.to_owned(), partition, Some(offset)));
             }
@@ -134,7 +134,7 @@ impl OffsetStore {
         for (topic, partition, offset) in
             self.present_and_future(group, cx).filter(|(topic, ..)| topics.names.contains(*topic))
         {
-            if topics.has_id(offset) { &mut deleted } else { &mut renewed }.insert((topic.to_owned(), partition));
+            if topics.has_id(&offset) { &mut deleted } else { &mut renewed }.insert((topic.to_owned(), partition));
         }
         let has_spared = !deleted.is_disjoint(&renewed);
         deleted.retain(|partition| !renewed.contains(partition));

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub use self::commit::OffsetTopic;
 pub(crate) use self::commit::fail_commit;
-pub use self::committed::CommittedOffset;
 use self::committed::Offsets;
+pub use self::committed::{CommittedOffset, OffsetView};
 pub(crate) use self::committed::{OffsetChange, TopicPartition, parse_record};
 pub(crate) use self::delete::{DeletedTopics, write_tombstones};
 use self::endings::Endings;
@@ -38,7 +38,7 @@ pub(crate) struct OffsetStore {
 }
 
 impl OffsetStore {
-    pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+    pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<OffsetView<'_>> {
         let moved = self.committed.get(group).and_then(|offsets| offsets.get(topic, partition));
         if self.endings.is_empty() {
             return moved;
@@ -48,7 +48,7 @@ impl OffsetStore {
     }
 
     /// Unlike [`OffsetStore::of_group`], this includes the offsets of committed transactions that have not moved yet.
-    pub fn all_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+    pub fn all_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, OffsetView<'_>)> + use<'_> {
         let has_unmoved = !self.endings.is_empty() && self.pending.has_group(group);
         let merged = has_unmoved.then(|| {
             let all = self.of_group(group).chain(self.pending.of_group(group));
@@ -58,11 +58,11 @@ impl OffsetStore {
         merged.into_iter().flatten().chain(self.of_group(group).take_while(move |_| !has_unmoved))
     }
 
-    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, OffsetView<'_>)> + use<'_> {
         self.committed.get(group).into_iter().flat_map(Offsets::iter)
     }
 
-    pub fn commits(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset, Commit)> + use<'_> {
+    pub fn commits(&self, group: &str) -> impl Iterator<Item = (&str, i32, OffsetView<'_>, Commit)> + use<'_> {
         self.committed.get(group).into_iter().flat_map(Offsets::commits)
     }
 
@@ -79,9 +79,9 @@ impl OffsetStore {
         self.committed.values().map(Offsets::count).sum()
     }
 
-    /// Returns the groups that have committed or pending offsets.
-    pub fn group_ids(&self) -> BTreeSet<String> {
-        self.committed.keys().chain(self.pending.group_ids()).cloned().collect()
+    /// Returns the groups that have committed offsets, and then those that have pending ones.
+    pub fn group_ids(&self) -> impl Iterator<Item = &String> {
+        self.committed.keys().chain(self.pending.group_ids())
     }
 
     /// Applies the commits and deletions of the write `written`. Returns whether it committed any offset.
@@ -106,9 +106,10 @@ impl OffsetStore {
         has_commit
     }
 
-    /// An estimate of the memory of a group's committed and pending offsets.
-    pub fn bytes_of(&self, group: &str) -> usize {
-        self.committed.get(group).map_or(0, |offsets| offsets.bytes(group)) + self.pending.bytes_of(group)
+    /// An estimate of the memory of a group's committed and pending offsets. It has room for at least `reserved` offsets.
+    pub fn bytes_of(&self, group: &str, reserved: usize) -> usize {
+        let committed = self.committed.get(group).map_or(0, |offsets| offsets.bytes(group));
+        committed.max(Offsets::bytes_for(group, reserved)) + self.pending.bytes_of(group)
     }
 
     pub fn check(&self) {
@@ -122,10 +123,10 @@ impl OffsetStore {
 pub(crate) fn uncommitted_of<'a>(
     group: &'a str,
     cx: &'a Context,
-) -> impl Iterator<Item = (&'a str, i32, &'a CommittedOffset)> {
+) -> impl Iterator<Item = (&'a str, i32, OffsetView<'a>)> {
     let changes = cx.writes_of(group).flat_map(|(_, action)| match action {
         OnCommit::Offsets { offsets, .. } => &offsets[..],
         _ => &[],
     });
-    changes.filter_map(|(topic, partition, offset)| Some((topic.as_str(), *partition, offset.as_ref()?)))
+    changes.filter_map(|(topic, partition, offset)| Some((topic.as_str(), *partition, offset.as_ref()?.view())))
 }

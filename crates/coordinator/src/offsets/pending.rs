@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::{CommittedOffset, TopicPartition};
+use super::{CommittedOffset, OffsetView, TopicPartition};
 use crate::footprint::of_map;
 use crate::machine::Ticket;
 
@@ -104,10 +104,13 @@ impl PendingOffsets {
         group: &str,
         topic: &str,
         partition: i32,
-    ) -> impl Iterator<Item = (i64, &CommittedOffset)> + use<'_> {
+    ) -> impl Iterator<Item = (i64, OffsetView<'_>)> + use<'_> {
         let entry = move |producer_id| ((topic.to_owned(), partition), producer_id);
         let range = self.by_group.get(group).map(|offsets| offsets.versions.range(entry(i64::MIN)..=entry(i64::MAX)));
-        range.into_iter().flatten().flat_map(|((_, producer_id), all)| all.iter().map(|offset| (*producer_id, offset)))
+        range
+            .into_iter()
+            .flatten()
+            .flat_map(|((_, producer_id), all)| all.iter().map(|offset| (*producer_id, offset.view())))
     }
 
     /// Removes the pending offsets that were written before a deletion. A later non-transactional commit does not
@@ -132,15 +135,17 @@ impl PendingOffsets {
         self.by_group.keys()
     }
 
-    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+    pub fn of_group(&self, group: &str) -> impl Iterator<Item = (&str, i32, OffsetView<'_>)> + use<'_> {
         let offsets = self.by_group.get(group).into_iter().flat_map(|offsets| &offsets.versions);
-        offsets.flat_map(|(((topic, partition), _), all)| all.iter().map(|offset| (topic.as_str(), *partition, offset)))
+        offsets.flat_map(|(((topic, partition), _), all)| {
+            all.iter().map(|offset| (topic.as_str(), *partition, offset.view()))
+        })
     }
 
     /// Each offset counts generously, for its entries in both collections.
     pub fn bytes_of(&self, group: &str) -> usize {
         let Some(offsets) = self.by_group.get(group) else { return 0 };
-        let of_entry = |(topic, _, offset): (&str, i32, &CommittedOffset)| {
+        let of_entry = |(topic, _, offset): (&str, i32, OffsetView<'_>)| {
             1_000 + group.len() + 2 * topic.len() + offset.metadata.len()
         };
         of_map(&offsets.versions) + self.of_group(group).map(of_entry).sum::<usize>()

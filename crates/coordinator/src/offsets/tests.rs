@@ -274,7 +274,7 @@ fn a_deleted_topic_frees_the_memory_of_pending_offsets_and_hides_committed_ones_
     many_in_transaction(&mut shard, 1, 0..1_000, 1);
     let mut measure = |shard: &mut GroupShard| {
         settle(shard);
-        bytes = shard.take_footprints().last().map_or(bytes, |footprint| footprint.bytes);
+        bytes += shard.take_charges().iter().map(|charge| charge.bytes).sum::<isize>();
         bytes
     };
     let before = measure(&mut shard);

@@ -13,7 +13,7 @@ use protocol::wire::Uuid;
 use super::commit::validate_committer;
 use super::committed::offset_record;
 use super::pending::PendingKey;
-use super::{CommittedOffset, OffsetStore, TopicPartition};
+use super::{CommittedOffset, OffsetStore, OffsetView, TopicPartition};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
 use crate::footprint::ChangedGroups;
@@ -101,7 +101,7 @@ impl OffsetStore {
 
     /// Returns the number of a partition's offsets in open transactions that would stay if this producer added one.
     pub fn open_count(&self, producer_id: i64, group: &str, (topic, partition): (&str, i32), cx: &Context) -> usize {
-        let stays = |(id, offset): &(i64, &CommittedOffset)| {
+        let stays = |(id, offset): &(i64, OffsetView<'_>)| {
             self.endings.outcome(*id, offset.written).is_none() && !(*id == producer_id && cx.has_ended(offset.written))
         };
         self.pending.of_partition(group, topic, partition).filter(stays).count()
@@ -177,7 +177,7 @@ impl OffsetStore {
         group: &str,
         topic: &str,
         partition: i32,
-    ) -> impl Iterator<Item = (Option<bool>, &CommittedOffset)> + use<'_> {
+    ) -> impl Iterator<Item = (Option<bool>, OffsetView<'_>)> + use<'_> {
         let all = self.pending.of_partition(group, topic, partition);
         all.map(|(producer_id, offset)| (self.endings.outcome(producer_id, offset.written), offset))
     }

@@ -8,7 +8,7 @@ use crate::cluster::ClusterView;
 use crate::context::{OnCommit, Response};
 use crate::group::Group;
 use crate::machine::Token;
-use crate::offsets::{CommittedOffset, OffsetStore};
+use crate::offsets::{OffsetStore, OffsetView};
 
 /// A group as ListGroups shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct GroupSummary<'a> {
 
 impl GroupSummary<'_> {
     /// Returns the committed offsets with their topics and partitions. Those of a large transaction can be missing for seconds.
-    pub fn offsets(&self) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
+    pub fn offsets(&self) -> impl Iterator<Item = (&str, i32, OffsetView<'_>)> {
         self.offsets.of_group(self.group)
     }
 

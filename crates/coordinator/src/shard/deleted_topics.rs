@@ -6,7 +6,7 @@ use super::{TICK_BYTES, upkeep_bytes};
 use crate::context::Context;
 use crate::footprint::Measurements;
 use crate::group::Group;
-use crate::offsets::{CommittedOffset, DeletedTopics, OffsetStore};
+use crate::offsets::{DeletedTopics, OffsetStore, OffsetView};
 
 /// A pass that has spared an offset is repeated after this time.
 const REPEAT_MS: i64 = 1_000;
@@ -34,7 +34,7 @@ impl TopicSweep {
     }
 
     /// Whether the offset belongs to a deleted topic, and is only waiting for its removal.
-    pub fn removes(&self, topic: &str, offset: &CommittedOffset) -> bool {
+    pub fn removes(&self, topic: &str, offset: &OffsetView<'_>) -> bool {
         [&self.topics, &self.waiting].iter().any(|topics| topics.names.contains(topic) && topics.has_id(offset))
     }
 

@@ -5,6 +5,7 @@
 
 mod admin;
 mod deleted_topics;
+mod growth;
 mod offsets;
 mod positions;
 mod replay;
@@ -19,24 +20,25 @@ use protocol::time::Now;
 
 pub use self::admin::{GroupListing, GroupSummary};
 use self::deleted_topics::TopicSweep;
+pub use self::growth::Growth;
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::consumer::RegexQuery;
 use crate::context::{Context, OnCommit, Response, Sender};
 use crate::events::ShardEvent;
-use crate::footprint::{ChangedGroups, Footprint, Measurements};
+use crate::footprint::{ChangedGroups, Charge, Measurements, NOBODY, entry_bytes, of_text};
 use crate::group::Group;
 use crate::machine::{Output, Shard, Ticket, Token};
 use crate::offsets::{ExpiryPass, OffsetStore};
 use crate::records::{Record, ReplayError};
 
-/// An empty group, with its entries in the shard's maps and in the broker's accounts.
-const GROUP_BYTES: usize = 2 * size_of::<Group>() + 400;
+/// Work on a group counts as at least this size.
+const GROUP_BYTES: usize = 512;
 /// A timer takes time in proportion to its group. After groups of this size in one tick, the others wait for a
 /// millisecond, and another one for each [`PAUSE_BYTES_PER_MS`].
-const TICK_BYTES: usize = 256 << 10;
-const PAUSE_BYTES_PER_MS: usize = 4 << 20;
+const TICK_BYTES: usize = 64 << 10;
+const PAUSE_BYTES_PER_MS: usize = 1 << 20;
 
 /// The work of an expiry or a sweep in a group of this size. Looking costs much less than deleting.
 fn upkeep_bytes(group_bytes: usize, has_deleted: bool) -> usize {
@@ -87,13 +89,26 @@ impl GroupShard {
         }
     }
 
-    pub fn has_member(&self, group: &str, member: &str) -> bool {
-        self.groups.get(group).is_some_and(|group| group.has_member(member))
-    }
-
     /// Names the client of the next request.
     pub fn set_sender(&mut self, sender: Sender) {
+        self.measure_changes(self.cx.sender.key);
         self.cx.sender = sender;
+    }
+
+    /// Measures the groups that have changed since the last call. Those that have grown now count for `client`.
+    #[inline]
+    fn measure_changes(&mut self, client: u64) {
+        if self.cx.changed.is_empty() && self.offsets.changed.is_empty() {
+            return;
+        }
+        let GroupShard { groups, offsets, cx, measurements, .. } = self;
+        let of_members = cx.changed.take().into_iter().map(|(id, bytes)| {
+            let is_empty = groups.get(&id).is_none_or(|group| group.is_empty());
+            (id, if is_empty { ChangedGroups::LARGE } else { bytes })
+        });
+        for (id, bytes) in of_members.chain(offsets.changed.take()) {
+            measurements.update(&id, client, bytes, || measure(&id, groups.get(&id), offsets));
+        }
     }
 
     /// The bytes of the large writes that a client has caused and that are not committed yet.
@@ -133,7 +148,7 @@ impl GroupShard {
     /// Offsets always belong to a group. Without members, that is an empty classic group.
     fn ensure_group(&mut self, id: &str, now: Now) {
         if !self.groups.contains_key(id) {
-            self.groups.insert(id.to_owned(), Group::Classic(ClassicGroup::new(id, now)));
+            self.groups.insert(id.to_owned(), Group::Classic(Box::new(ClassicGroup::new(id, now))));
             self.cx.changed.note(id, ChangedGroups::LARGE);
         }
     }
@@ -180,6 +195,14 @@ impl GroupShard {
     }
 }
 
+/// Returns the memory of a group's members, with its entries in the shard's maps, and that of its offsets.
+fn measure(id: &str, group: Option<&Group>, offsets: &OffsetStore) -> (usize, usize) {
+    let Some(group) = group else { return (0, offsets.bytes_of(id, 0)) };
+    let of_timer = if group.is_empty() { 0 } else { entry_bytes::<i64, String>() + of_text(id) };
+    let of_entries = entry_bytes::<String, Group>() + Measurements::ENTRY_BYTES + 2 * of_text(id) + of_timer;
+    (of_entries + group.bytes(), offsets.bytes_of(id, group.partition_count()))
+}
+
 /// Writes the tombstones of an empty group and its offsets. The group is removed when they are committed.
 fn write_deletion(
     id: &str,
@@ -212,7 +235,10 @@ impl Shard for GroupShard {
         match (producer_id, value) {
             (Some(producer_id), Some(value)) => self.replay_transactional(producer_id, key, value, now),
             _ => self.replay_record(key, value, now),
-        }
+        }?;
+        // `on_loaded` measures all groups, so the load keeps no list of them.
+        (self.cx.changed, self.offsets.changed) = Default::default();
+        Ok(())
     }
 
     fn on_replayed(&mut self, key: &[u8], written_ms: i64) {
@@ -238,27 +264,30 @@ impl Shard for GroupShard {
 
     fn on_loaded(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
         // If the tombstone of a group's record follows its offsets in the log, only the offsets are left.
-        for id in self.offsets.group_ids() {
+        for id in Vec::from_iter(self.offsets.group_ids().filter(|id| !self.groups.contains_key(*id)).cloned()) {
             self.ensure_group(&id, now);
         }
         self.cx.new_topics_version = cluster.version();
         for (id, group) in &mut self.groups {
-            self.cx.changed.note(id, ChangedGroups::LARGE);
             group.on_loaded(cluster, &mut self.cx, now);
+            self.measurements.update(id, NOBODY, ChangedGroups::LARGE, || measure(id, Some(group), &self.offsets));
         }
     }
 
     fn on_committed(&mut self, ticket: Ticket, now: Now) {
-        let action = self.cx.take_write(ticket);
-        if let Some((token, response)) = action.and_then(|action| self.apply(action, ticket, now)) {
-            self.cx.respond(token, response);
+        self.measure_changes(self.cx.sender.key);
+        if let Some((writer, action)) = self.cx.take_write(ticket) {
+            if let Some((token, response)) = self.apply(action, ticket, now) {
+                self.cx.respond(token, response);
+            }
+            self.measure_changes(writer);
         }
         self.offsets.cancel_timeouts(ticket);
         self.cx.release_deferred(ticket);
     }
 
     fn on_refused(&mut self, ticket: Ticket, code: ErrorCode) {
-        if let Some(action) = self.cx.take_write(ticket) {
+        if let Some((_, action)) = self.cx.take_write(ticket) {
             self.offsets.on_refused(ticket, action, code, &mut self.cx);
         }
     }
@@ -286,19 +315,10 @@ impl Shard for GroupShard {
         self.cx.take_events()
     }
 
-    fn take_footprints(&mut self) -> Vec<Footprint> {
-        let GroupShard { groups, offsets, cx, measurements, .. } = self;
+    fn take_charges(&mut self) -> Vec<Charge> {
         // The runtime calls this after each request.
-        cx.sender = Sender::NOBODY;
-        let of_members = cx.changed.take().into_iter().map(|(id, bytes)| {
-            let is_empty = groups.get(&id).is_none_or(|group| group.is_empty());
-            (id, if is_empty { ChangedGroups::LARGE } else { bytes })
-        });
-        let changes = of_members.chain(offsets.changed.take());
-        let measure = |id: &str| {
-            (groups.get(id).map_or(0, |group| GROUP_BYTES + 4 * id.len() + group.bytes()), offsets.bytes_of(id))
-        };
-        changes.filter_map(|(id, bytes)| measurements.update(&id, bytes, || measure(&id))).collect()
+        self.set_sender(Sender::NOBODY);
+        self.measurements.charges.take()
     }
 
     fn next_deadline(&self) -> i64 {
@@ -312,7 +332,7 @@ impl Shard for GroupShard {
         if now.mono_ms < self.paused_until_ms {
             return;
         }
-        self.cx.sender = Sender::NOBODY;
+        self.set_sender(Sender::NOBODY);
         self.cx.share_load.prune();
         let mut spent = 0;
         while spent < TICK_BYTES
@@ -340,7 +360,7 @@ impl Shard for GroupShard {
 
     /// Removes the offsets of deleted topics, or expires old ones. The two alternate while both are due.
     fn run_upkeep(&mut self, cluster: &(dyn ClusterView + '_), now: Now) -> usize {
-        self.cx.sender = Sender::NOBODY;
+        self.set_sender(Sender::NOBODY);
         let first = self.cx.next_ticket();
         let expires = self.has_swept && self.retention_due_ms <= now.mono_ms;
         self.has_swept = !expires && self.sweep.next_deadline() <= now.mono_ms;

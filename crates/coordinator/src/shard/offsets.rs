@@ -10,8 +10,9 @@ use protocol::wire::Uuid;
 use super::{GroupShard, TICK_BYTES, upkeep_bytes, write_deletion};
 use crate::cluster::ClusterView;
 use crate::context::OnCommit;
+use crate::group::Group;
 use crate::machine::{Ticket, Token, VerificationGuard};
-use crate::offsets::{self, CommittedOffset, DeletedTopics, OffsetTopic};
+use crate::offsets::{self, DeletedTopics, OffsetTopic, OffsetView};
 
 impl GroupShard {
     pub fn set_offsets_retention(&mut self, retention_ms: i64) {
@@ -50,12 +51,12 @@ impl GroupShard {
         self.groups.get(group).map_or(Ok(()), |group| group.validate_offset_fetch(member_id, epoch))
     }
 
-    pub fn offset(&self, group: &str, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+    pub fn offset(&self, group: &str, topic: &str, partition: i32) -> Option<OffsetView<'_>> {
         self.offsets.get(group, topic, partition).filter(|offset| !self.sweep.removes(topic, offset))
     }
 
     /// Returns all offsets of a group, ordered by topic and partition.
-    pub fn offsets_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+    pub fn offsets_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, OffsetView<'_>)> + use<'_> {
         self.offsets.all_of(group).filter(|(topic, _, offset)| !self.sweep.removes(topic, offset))
     }
 
@@ -108,10 +109,29 @@ impl GroupShard {
         self.sweep.add(topics);
     }
 
+    /// Makes the share groups forget the topics that were deleted before the shard had loaded. Offsets expire by themselves.
+    pub fn forget_deleted_topics(&mut self, was_deleted: impl Fn(Uuid) -> bool) {
+        let of_group = |group: &Group| if let Group::Share(group) = group { group.topic_ids() } else { Vec::new() };
+        let mut ids: BTreeSet<Uuid> = self.groups.values().flat_map(of_group).collect();
+        ids.retain(|id| was_deleted(*id));
+        self.sweep.add(DeletedTopics { names: BTreeSet::new(), ids });
+    }
+
     /// The next step of upkeep waits for the writes from `first` on.
     pub(super) fn await_upkeep_writes(&mut self, first: Ticket) {
         let next = self.cx.next_ticket();
         self.upkeep_write = (next != first).then(|| Ticket(next.0 - 1)).or(self.upkeep_write);
+    }
+
+    pub fn has_overdue_offsets(&self) -> bool {
+        self.expiry.has_overdue()
+    }
+
+    /// Frees memory by expiring the oldest of the offsets that have stayed beyond `offsets.retention.minutes`.
+    pub fn shed_overdue_offsets(&mut self, now: Now) {
+        if self.expiry.shed() {
+            self.retention_due_ms = now.mono_ms;
+        }
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
@@ -133,8 +153,7 @@ impl GroupShard {
                 spent += upkeep_bytes(bytes, true);
                 continue;
             }
-            let freed = if group.is_empty() { bytes } else { bytes - self.measurements.member_bytes_of(id) };
-            let (retention_ms, of_group) = (self.cx.config.retention_ms, (id.as_str(), &**group as _, freed));
+            let (retention_ms, of_group) = (self.cx.config.retention_ms, (id.as_str(), &**group as _));
             let Some(expired) = self.expiry.expired(of_group, &self.offsets, cluster, retention_ms, now.wall_ms) else {
                 continue;
             };
@@ -151,7 +170,7 @@ impl GroupShard {
                 offsets::write_tombstones(id.to_owned(), expired, &mut self.cx);
             }
         }
-        self.expiry = self.expiry.next(cluster);
+        self.expiry = self.expiry.next();
         self.retention_due_ms = now.mono_ms.saturating_add(self.cx.config.retention_check_ms);
         spent
     }

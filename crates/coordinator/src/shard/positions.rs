@@ -56,7 +56,7 @@ impl GroupShard {
         for (topic, partition, _, commit) in commits {
             out.entry((topic.to_owned(), partition)).or_default().commit = Some(commit);
         }
-        *work += read + out.len() + self.measurements.bytes_of(id) / 1_000;
+        *work += read + out.len() + self.measurements.bytes_of(id) / 250;
         out
     }
 }

@@ -36,7 +36,7 @@ impl GroupShard {
         } else if let Some((id, value)) = classic::parse_record(&record)? {
             if let Some(value) = value {
                 let group = ClassicGroup::from_value(&id, &value, now);
-                self.groups.insert(id, Group::Classic(group));
+                self.groups.insert(id, Group::Classic(Box::new(group)));
             } else if let Some(Group::Classic(_)) = self.groups.get(&id) {
                 self.groups.remove(&id);
             }
@@ -94,7 +94,7 @@ impl GroupShard {
             _ => {
                 let mut group = ConsumerGroup::new(&id);
                 group.apply(change);
-                self.groups.insert(id, Group::Consumer(group));
+                self.groups.insert(id, Group::Consumer(Box::new(group)));
             }
         }
     }

@@ -76,7 +76,7 @@ impl GroupShard {
         }
         classic::validate_join(request, &self.cx.config).map_err(refuse)?;
         if !self.groups.contains_key(id) && request.member_id.is_empty() {
-            self.groups.insert(id.to_owned(), Group::Classic(ClassicGroup::create(id, &mut self.cx, now)));
+            self.groups.insert(id.to_owned(), Group::Classic(Box::new(ClassicGroup::create(id, &mut self.cx, now))));
         }
         match self.groups.get_mut(id) {
             Some(Group::Classic(group)) => Ok((group, &mut self.cx)),
@@ -170,7 +170,7 @@ impl GroupShard {
                 return Ok(response);
             }
             Some(Group::Consumer(group)) => return group.heartbeat(request, client, cluster, &mut self.cx, now),
-            Some(Group::Classic(group)) if joins => Some(group),
+            Some(Group::Classic(group)) if joins => Some(&mut **group),
             None if joins => None,
             None if leaves => return not_found(format!("Group {id} not found.")),
             None if self.offsets.of_group(id).next().is_none() => {
@@ -179,7 +179,7 @@ impl GroupShard {
             _ => return not_found(format!("Group {id} is not a consumer group.")),
         };
         let (group, response) = ConsumerGroup::create(request, client, classic, cluster, &mut self.cx, now)?;
-        self.groups.insert(id.to_owned(), Group::Consumer(group));
+        self.groups.insert(id.to_owned(), Group::Consumer(Box::new(group)));
         Ok(response)
     }
 

@@ -26,7 +26,7 @@ impl GroupShard {
             if has_offsets || offsets::uncommitted_of(id, &self.cx).next().is_some() {
                 return refuse(ErrorCode::GroupIdNotFound, format!("Group {id} is not a share group."));
             }
-            self.groups.insert(id.to_owned(), Group::Share(ShareGroup::new(id)));
+            self.groups.insert(id.to_owned(), Group::Share(Box::new(ShareGroup::new(id))));
         }
         match self.groups.get_mut(id) {
             Some(Group::Share(group)) => Ok((group, &mut self.cx)),
@@ -188,7 +188,7 @@ impl GroupShard {
             _ => {
                 let mut group = ShareGroup::new(&id);
                 group.apply(change);
-                self.groups.insert(id, Group::Share(group));
+                self.groups.insert(id, Group::Share(Box::new(group)));
             }
         }
     }

@@ -389,6 +389,12 @@ impl ShareGroup {
         self.set_partitions(next);
     }
 
+    /// The topics that have state, or are getting or losing it.
+    pub fn topic_ids(&self) -> Vec<Uuid> {
+        let StatePartitions { initializing, initialized, deleting, .. } = &self.partitions;
+        initializing.0.keys().chain(initialized.0.keys()).chain(deleting.keys()).copied().collect()
+    }
+
     /// Forgets deleted topics. The share coordinators delete their state by themselves.
     pub fn on_topics_deleted(&mut self, topics: &BTreeSet<Uuid>, cx: &mut Context) {
         let mut next = self.partitions.clone();

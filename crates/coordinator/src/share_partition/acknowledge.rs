@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use protocol::Offset;
 use protocol::error::ErrorCode;
 
 use super::{
@@ -45,9 +44,6 @@ pub struct AcknowledgeError {
 impl AcknowledgeError {
     pub const NOT_IN_FLIGHT: AcknowledgeError =
         invalid_state("Batch record not found. The request batch offsets are not found in the cache.");
-    pub const NO_MEMORY: AcknowledgeError = invalid_state(
-        "The group has used up its share of the broker's memory (zwirn.memory.max.bytes), so it can acknowledge only whole ranges.",
-    );
 }
 
 impl From<ErrorCode> for AcknowledgeError {
@@ -95,16 +91,6 @@ impl SharePartition {
             }
         }
         Ok((!transitions.is_empty()).then(|| self.write(transitions, true)))
-    }
-
-    /// Returns how many ranges the acknowledgements add at most. They must be sorted by offset.
-    pub fn added_ranges(&self, acknowledgements: &[Acknowledgement]) -> usize {
-        let finishes = |one: &Acknowledgement| matches!(one.kind, AcknowledgeType::Accept | AcknowledgeType::Gap);
-        let runs = acknowledgements.chunk_by(|a, b| a.offsets.end == b.offsets.start && finishes(a) && finishes(b));
-        let mut bounds: Vec<Offset> =
-            runs.flat_map(|run| [run[0].offsets.start, run[run.len() - 1].offsets.end]).collect();
-        bounds.dedup();
-        bounds.into_iter().filter(|bound| self.ranges.is_inside_range(*bound)).count()
     }
 
     fn validate(&self, member: &Member, acknowledgements: &[Acknowledgement]) -> Result<(), AcknowledgeError> {

@@ -28,7 +28,7 @@ pub struct AcquireLimits {
     pub batch_size: i64,
     /// `max_records` is a strict limit (KIP-1206). Otherwise whole batches are acquired.
     pub is_record_limit: bool,
-    /// Once the partition has this many ranges, only its first records are acquired. Their end makes room.
+    /// The limit of [`SharePartition::reserved_ranges`]. The partition's first record is acquired even beyond it, because its end makes room.
     pub ranges_max: usize,
 }
 
@@ -103,12 +103,18 @@ impl SharePartition {
     /// Acquires or skips the records at the next offset. Returns whether the acquisition may continue.
     fn acquire_next(&mut self, acquisition: &mut Acquisition, batches: &[LogBatch]) -> bool {
         let Some(next) = self.next_offset() else { return false };
-        if self.ranges.len() >= acquisition.limits.ranges_max && next > self.in_flight.start {
+        // A redelivery may need no further range.
+        let is_redelivery = || self.ranges.within(OffsetRange::new(next, next + 1)).any(|(_, it)| it.batch.is_some());
+        let is_full = self.ranges_left(acquisition, next) == 0;
+        if is_full && !is_redelivery() {
             return false;
         }
         let from = |offset: Offset| &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
         let rest = from(next);
         let (Some(first), Some(last)) = (rest.first(), rest.last()) else { return false };
+        if is_full && (first.offsets.start > next || first.is_aborted) {
+            return false;
+        }
         if first.offsets.start > next {
             self.skip_gap(OffsetRange::new(next, first.offsets.start));
             return true;
@@ -133,6 +139,12 @@ impl SharePartition {
         true
     }
 
+    /// The number of ranges that an acquisition at this offset may add.
+    fn ranges_left(&self, acquisition: &Acquisition, at: Offset) -> i64 {
+        let left = acquisition.limits.ranges_max.saturating_sub(self.ranges.weight());
+        i64::try_from(left).unwrap_or(i64::MAX).max(i64::from(at == self.in_flight.start))
+    }
+
     /// Completes offsets whose records the log no longer has. A new leader finds the same gap, so nothing is stored.
     pub(super) fn skip_gap(&mut self, gap: OffsetRange) {
         self.ranges.update(gap, |state| (*state == RecordState::Available).then_some(RecordState::Complete));
@@ -144,6 +156,7 @@ impl SharePartition {
     /// Acquires about `count` of the records in `offsets`, which have no earlier delivery. `batches` begins with their first.
     /// An aborted batch ends them.
     fn acquire_new(&mut self, acquisition: &mut Acquisition, offsets: OffsetRange, count: i64, batches: &[LogBatch]) {
+        let offsets = offsets.prefix(self.ranges_left(acquisition, offsets.start));
         let wanted = offsets.prefix(count);
         let (within, later) = batches.split_at(batches.partition_point(|batch| batch.offsets.start < wanted.end));
         // A thinned batch is sent whole, so its other runs are acquired too.
@@ -160,8 +173,7 @@ impl SharePartition {
             return self.lock(acquisition, batch.intersection(wanted), batch, 1);
         }
         for boundary in batches.chunk_by(|a, b| a.at == b.at).map(|runs| runs[0].offsets.start) {
-            let AcquireLimits { batch_size, ranges_max, .. } = acquisition.limits;
-            if boundary - batch.start >= batch_size.max(1) && self.ranges.len() + 1 < ranges_max {
+            if boundary - batch.start >= acquisition.limits.batch_size.max(1) {
                 let part = OffsetRange::new(batch.start, boundary);
                 self.lock(acquisition, part, part, 1);
                 batch.start = boundary;
@@ -208,7 +220,17 @@ impl SharePartition {
             if acquisition.records >= records_max {
                 break;
             }
-            self.lock(acquisition, offsets.prefix(records_max - acquisition.records), batch, count.saturating_add(1));
+            let wanted = offsets.prefix(records_max - acquisition.records);
+            // A whole range has one reserved already.
+            let (left, is_whole) =
+                (self.ranges_left(acquisition, wanted.start), !self.ranges.is_inside_range(wanted.end));
+            let granted = if wanted.len() - i64::from(is_whole) <= left { wanted } else { wanted.prefix(left) };
+            if !granted.is_empty() {
+                self.lock(acquisition, granted, batch, count.saturating_add(1));
+            }
+            if granted != wanted {
+                return false;
+            }
         }
         !is_throttled
     }

@@ -105,6 +105,9 @@ pub enum Output {
     LockExpired(OffsetRange, Arc<Member>),
 }
 
+/// The limit of [`SharePartition::reserved_ranges`]. Every write takes time for all ranges of its partition. This is twice the most locks
+/// that a group can configure.
+pub const RANGES_MAX: usize = 20_000;
 /// A write with up to this many ranges stores them as Kafka does.
 const UNJOINED_BATCHES_MAX: usize = 8;
 
@@ -237,6 +240,11 @@ impl SharePartition {
 
     pub fn range_count(&self) -> usize {
         self.ranges.len()
+    }
+
+    /// The number of ranges that it has at most, however the members acknowledge the records that they hold.
+    pub fn reserved_ranges(&self) -> usize {
+        self.ranges.weight()
     }
 
     pub fn is_holder(&self, member: &str) -> bool {

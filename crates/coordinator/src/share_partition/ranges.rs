@@ -88,24 +88,37 @@ impl InFlight {
         InFlight { state, delivery_count: self.delivery_count, batch: self.batch }
     }
 
+    /// The number of ranges into which an acknowledgement can split these records.
+    fn weight(&self, offsets: OffsetRange) -> usize {
+        match self.state {
+            RecordState::Acquired(_) | RecordState::Acknowledging { .. } => offsets.len() as usize,
+            _ => 1,
+        }
+    }
+
     fn counts_as_complete(&self) -> bool {
         matches!(self.state, RecordState::Complete | RecordState::Acknowledging { completes: true, .. })
     }
 }
 
 /// Invariants: the ranges are disjoint, and adjacent ones differ; `available` holds the starts of the available ranges;
-/// `complete` counts the records that are complete or about to be.
+/// `complete` counts the records that are complete or about to be; `weight` is the sum of the ranges' [`InFlight::weight`].
 #[derive(Default)]
 pub(super) struct InFlightRanges {
     /// Maps each range's start to its end and state.
     ranges: BTreeMap<Offset, (Offset, InFlight)>,
     available: BTreeSet<Offset>,
     complete: i64,
+    weight: usize,
 }
 
 impl InFlightRanges {
     pub fn len(&self) -> usize {
         self.ranges.len()
+    }
+
+    pub fn weight(&self) -> usize {
+        self.weight
     }
 
     pub fn complete(&self) -> i64 {
@@ -179,6 +192,7 @@ impl InFlightRanges {
             self.available.insert(offsets.start);
         }
         self.complete += if records.counts_as_complete() { offsets.len() } else { 0 };
+        self.weight += records.weight(offsets);
         self.ranges.insert(offsets.start, (offsets.end, records));
     }
 
@@ -188,6 +202,7 @@ impl InFlightRanges {
             self.available.remove(&start);
         }
         self.complete -= if records.counts_as_complete() { end - start } else { 0 };
+        self.weight -= records.weight(OffsetRange::new(start, end));
         (OffsetRange::new(start, end), records)
     }
 
@@ -204,5 +219,6 @@ impl InFlightRanges {
         assert!(available.map(|(range, _)| range.start).eq(self.available.iter().copied()));
         let complete = self.iter().filter(|(_, records)| records.counts_as_complete());
         assert_eq!(complete.map(|(range, _)| range.len()).sum::<i64>(), self.complete);
+        assert_eq!(self.iter().map(|(range, records)| records.weight(range)).sum::<usize>(), self.weight);
     }
 }

@@ -211,12 +211,27 @@ fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
     let limits = AcquireLimits { max_records: 1, batch_size: 1, is_record_limit: true, ranges_max: 3 };
     assert_eq!(s.acquire("a", limits), [(1_000, 1_000, 1)]);
     let limits = AcquireLimits { max_records: 5, is_record_limit: false, ..limits };
-    assert_eq!(s.acquire("a", limits), [(1_001, 1_001, 1), (1_002, 1_005, 1)]);
+    assert_eq!(s.acquire("a", limits), [(1_001, 1_001, 1), (1_002, 1_002, 1)]);
     assert_eq!(s.acquire("a", limits), []);
-    let accept = |start, end| [Acknowledgement { offsets: range(start, end), kind: Accept }];
-    assert_eq!([accept(1_001, 1_006), accept(1_003, 1_004)].map(|all| s.partition.added_ranges(&all)), [0, 2]);
-    let marker = Acknowledgement { offsets: range(1_004, 1_006), kind: Gap };
-    assert_eq!(s.partition.added_ranges(&[accept(1_002, 1_004)[0], marker]), 0);
+}
+
+#[test]
+fn no_acknowledgement_takes_a_partition_beyond_the_ranges_that_its_fetches_were_allowed() {
+    for seed in 0..200 {
+        let (mut s, mut rng) = (Scenario::new(CONFIG, &[]), fastrand::Rng::with_seed(seed));
+        let (end, ranges_max) = (s.log.last().expect("the log has records").offsets.end, rng.usize(1..30));
+        while s.partition.in_flight().start < end {
+            let limits =
+                AcquireLimits { max_records: rng.i64(1..50), batch_size: 10, is_record_limit: rng.bool(), ranges_max };
+            let acquired = s.acquire("a", limits);
+            let reserved = s.partition.reserved_ranges();
+            assert!(!acquired.is_empty() && reserved <= ranges_max + 1, "seed {seed}: {acquired:?}, {reserved}");
+            let offsets = acquired.iter().flat_map(|(first, last, _)| *first..=*last);
+            let answers = Vec::from_iter(offsets.map(|at| (at, at, [Accept, Release, Reject][rng.usize(..3)])));
+            assert_eq!(s.acknowledge("a", &answers), ErrorCode::None);
+            assert!(s.partition.range_count() <= reserved);
+        }
+    }
 }
 
 #[test]

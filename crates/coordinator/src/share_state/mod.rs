@@ -14,7 +14,7 @@ mod tests;
 mod types;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use faults::Fault;
 use protocol::codec::Record as _;
@@ -58,7 +58,7 @@ pub struct ShareStateConfig {
     pub planted: PlantedShareStateFaults,
 }
 
-/// Invariant: no committed state needs the log below `prunable`.
+/// Invariants: no committed state needs the log below `prunable`; after the load, `extra_batches` is the sum over `states`.
 pub struct ShareStateShard {
     config: ShareStateConfig,
     states: BTreeMap<SharePartitionKey, PartitionState>,
@@ -71,13 +71,22 @@ pub struct ShareStateShard {
     prunable: Option<Offset>,
     prune_due_ms: i64,
     cold_snapshot_due_ms: i64,
+    extra_batches: usize,
+    is_sweep_due: bool,
+    /// The topics that have state although the metadata lacks them.
+    missing_since_ms: BTreeMap<Uuid, i64>,
 }
 
 /// Each share partition may always have this many ranges.
 const INCLUDED_BATCHES: usize = 16;
 const BATCH_BYTES: usize = 32;
-/// A snapshot of this many ranges fits into a batch. A leader has at most 20,000, but does not store the gaps between finished ones.
-const BATCHES_MAX: usize = 35_000;
+/// A snapshot of this many ranges fits into a batch.
+pub const BATCHES_MAX: usize = 35_000;
+const MISSING_TOPIC_MS: i64 = 24 * 3_600_000;
+
+fn extra_batches(state: &PartitionState) -> usize {
+    state.batches.len().saturating_sub(INCLUDED_BATCHES)
+}
 
 fn invalid(message: &'static str) -> StateError {
     StateError { code: ErrorCode::InvalidRequest, message }
@@ -95,6 +104,9 @@ impl ShareStateShard {
             prunable: None,
             prune_due_ms: now.mono_ms + config.prune_interval_ms,
             cold_snapshot_due_ms: now.mono_ms + config.cold_snapshot_interval_ms,
+            extra_batches: 0,
+            is_sweep_due: false,
+            missing_since_ms: BTreeMap::new(),
         }
     }
 
@@ -111,7 +123,9 @@ impl ShareStateShard {
             return self.writes.respond(token, Err(ErrorCode::CoordinatorNotAvailable.into()));
         }
         self.lower_replayed_fence(key, request, cluster);
+        let before = self.extra_batches_of(key);
         let result = self.validate(key, request, cluster).map(|()| self.apply(key, request, cluster, now));
+        self.extra_batches = self.extra_batches + self.extra_batches_of(key) - before;
         self.writes.respond_when_committed(token, result, now.mono_ms + self.config.write_timeout_ms);
     }
 
@@ -180,6 +194,10 @@ impl ShareStateShard {
             }
             _ if cluster.partition_count(key.topic).is_none_or(|count| key.partition >= count) => {
                 Err(ErrorCode::UnknownTopicOrPartition.into())
+            }
+            // DIFFERS: Kafka's share coordinator keeps any number of ranges for a share partition. Zwirn's keeps 35,000.
+            (Some(state), StateRequest::Write(write)) if Self::overflows(state, write) => {
+                Err(ErrorCode::ThrottlingQuotaExceeded.into())
             }
             _ => Ok(()),
         }
@@ -302,33 +320,26 @@ impl ShareStateShard {
         });
     }
 
-    /// The group of each share partition, with the memory of its ranges beyond the first few. The group's footprint covers those.
-    pub fn extra_bytes(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.states
-            .iter()
-            .map(|(key, state)| (&*key.group, state.batches.len().saturating_sub(INCLUDED_BATCHES) * BATCH_BYTES))
+    /// The memory of the share partitions' ranges beyond the first few, which count at the group coordinator.
+    pub fn extra_bytes(&self) -> usize {
+        self.extra_batches * BATCH_BYTES
     }
 
-    /// Returns how much a write adds to [`ShareStateShard::extra_bytes`]. The result is exact only if it may exceed `room`. A small
-    /// write that only finishes the oldest records counts as nothing, because the next write drops them. Returns `None` for a
-    /// write that leaves its partition with too many ranges.
-    pub fn growth(&self, key: &SharePartitionKey, write: &StateWrite, room: usize) -> Option<usize> {
-        let Some(state) = self.states.get(key) else { return Some(0) };
+    /// The group of each share partition, with the number of its ranges that count in [`ShareStateShard::extra_bytes`].
+    pub fn extra_batches_by_group(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.states.iter().map(|(key, state)| (&*key.group, extra_batches(state)))
+    }
+
+    /// The number of a share partition's ranges that count in [`ShareStateShard::extra_bytes`].
+    pub fn extra_batches_of(&self, key: &SharePartitionKey) -> usize {
+        self.states.get(key).map_or(0, extra_batches)
+    }
+
+    /// Whether a write would leave more ranges than a snapshot can hold. Zwirn's leaders hand out too few records for that.
+    fn overflows(state: &PartitionState, write: &StateWrite) -> bool {
         let (start_offset, before) = (state.start_offset.max(write.start_offset), state.batches.len());
-        let growth = |after: usize| match after.saturating_sub(before.max(INCLUDED_BATCHES)) {
-            1.. if after > BATCHES_MAX => None,
-            more => Some(more * BATCH_BYTES),
-        };
-        let at_most = growth(before + 2 * write.batches.len());
-        if at_most.is_some_and(|bytes| bytes <= room) {
-            return at_most;
-        }
-        let after = batches::update(&state.batches, &write.batches, start_offset).len();
-        let is_next = |pair: &[StateBatch]| pair[0].last_offset.checked_add(1) == Some(pair[1].first_offset);
-        let finishes_start = write.batches.first().is_some_and(|first| first.first_offset <= start_offset)
-            && write.batches.iter().all(batches::is_finished)
-            && write.batches.windows(2).all(is_next);
-        if finishes_start && after <= before + INCLUDED_BATCHES { Some(0) } else { growth(after) }
+        before + 2 * write.batches.len() > BATCHES_MAX
+            && batches::update(&state.batches, &write.batches, start_offset).len() > BATCHES_MAX.max(before)
     }
 
     fn summary(&self, key: &SharePartitionKey) -> StateSummary {
@@ -348,10 +359,28 @@ impl ShareStateShard {
         })
     }
 
-    /// Deletes the state of all groups for the topics that `is_deleted` selects. A topic that the metadata merely lacks keeps its
-    /// state, because it may be adopted again.
+    /// Deletes the state of all groups for the topics that `is_deleted` selects.
     pub fn delete_topics(&mut self, is_deleted: impl Fn(Uuid) -> bool) {
-        self.rewrites.add(self.states.extract_if(.., |key, _| is_deleted(key.topic)).map(|(key, _)| key));
+        let deleted = self.states.extract_if(.., |key, _| is_deleted(key.topic));
+        self.rewrites.add(deleted.inspect(|(_, state)| self.extra_batches -= extra_batches(state)).map(|(key, _)| key));
+    }
+
+    /// After the load and after each pruning, this deletes the state of topics whose deletion the shard has missed. `was_deleted` need not
+    /// know all of them. A topic that the metadata merely lacks may be adopted again, so its state stays for a day.
+    /// Returns whether it has deleted any.
+    pub fn sweep(&mut self, cluster: &dyn ClusterView, was_deleted: impl Fn(Uuid) -> bool, now: Now) -> bool {
+        if !std::mem::take(&mut self.is_sweep_due) {
+            return false;
+        }
+        let missing = self.states.keys().map(|key| key.topic).filter(|topic| cluster.topic_name(*topic).is_none());
+        let since = |topic| (topic, self.missing_since_ms.get(&topic).copied().unwrap_or(now.mono_ms));
+        let (gone, missing): (BTreeMap<_, _>, _) = BTreeSet::from_iter(missing)
+            .into_iter()
+            .map(since)
+            .partition(|(topic, since_ms)| now.mono_ms - since_ms >= MISSING_TOPIC_MS || was_deleted(*topic));
+        self.missing_since_ms = missing;
+        self.delete_topics(|topic| gone.contains_key(&topic));
+        !gone.is_empty()
     }
 
     /// Returns an offset below which the owner should delete the log's records.
@@ -424,7 +453,9 @@ impl Shard for ShareStateShard {
     /// No transaction writes to this topic.
     fn on_transaction_end(&mut self, _: i64, _: bool, _: Ticket) {}
 
-    fn on_loaded(&mut self, (): &(), _: Now) {}
+    fn on_loaded(&mut self, (): &(), _: Now) {
+        (self.extra_batches, self.is_sweep_due) = (self.states.values().map(extra_batches).sum(), true);
+    }
 
     fn on_committed(&mut self, ticket: Ticket, _: Now) {
         self.writes.on_committed(ticket);
@@ -457,11 +488,13 @@ impl Shard for ShareStateShard {
         if now.mono_ms >= self.prune_due_ms {
             self.prune_due_ms = now.mono_ms + self.config.prune_interval_ms;
             self.prune();
+            self.is_sweep_due = true;
         }
     }
 
     fn check(&self) {
         self.writes.check();
         self.states.values().for_each(PartitionState::check);
+        assert_eq!(self.states.values().map(extra_batches).sum::<usize>(), self.extra_batches);
     }
 }

@@ -96,6 +96,7 @@ impl Harness {
             self.shard.replay(None, &record.key, record.value.as_deref(), self.now).expect("own records");
         }
         self.shard.on_position(Offset(self.log.len() as i64));
+        self.shard.on_loaded(&(), self.now);
     }
 }
 
@@ -170,8 +171,7 @@ fn alternating_outcomes_behind_an_open_record_take_few_ranges() {
     h.fail_over();
     assert_eq!(h.read(0, 0), expected);
     let scattered: Vec<_> = (0..BATCHES_MAX as i64).map(|at| batch(9_000 + 2 * at, 9_000 + 2 * at, 2, 1)).collect();
-    let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
-    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 1 << 30), None);
+    assert_eq!(h.call(0, StateRequest::Write(write(0, 0, &scattered))), Err(ErrorCode::ThrottlingQuotaExceeded));
 }
 
 #[test]
@@ -386,20 +386,35 @@ fn the_same_requests_write_the_same_bytes_as_kafka() {
 }
 
 #[test]
-fn only_writes_that_leave_more_gaps_need_memory() {
+fn ranges_beyond_the_first_few_count_as_memory() {
     let mut h = Harness::new();
     h.call(0, initialize(1, 0)).unwrap();
     let scattered: Vec<StateBatch> = (1..=20).map(|at| batch(3 * at, 3 * at, 2, 1)).collect();
-    let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
-    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 0), Some(4 * BATCH_BYTES));
     h.call(0, StateRequest::Write(write(0, 0, &scattered))).unwrap();
-    assert_eq!(h.shard.extra_bytes().next(), Some(("g", 4 * BATCH_BYTES)));
-    let growth = |first, last| h.shard.growth(&key, &write(0, 0, &[batch(first, last, 2, 1)]), 0);
-    assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0].map(Some));
-    assert_eq!(
-        h.shard.growth(&key, &write(0, 0, &[batch(0, 0, 2, 1), batch(100, 100, 2, 1)]), 0),
-        Some(2 * BATCH_BYTES)
-    );
+    assert_eq!(h.shard.extra_bytes(), 4 * BATCH_BYTES);
+    h.fail_over();
+    assert_eq!(h.shard.extra_bytes(), 4 * BATCH_BYTES);
+    h.shard.delete_topics(|_| true);
+    assert_eq!(h.shard.extra_bytes(), 0);
+}
+
+#[test]
+fn the_state_of_a_missing_topic_goes_at_once_if_it_was_deleted_and_otherwise_after_a_day() {
+    for was_deleted in [true, false] {
+        let mut h = Harness::new();
+        h.call(0, initialize(1, 0)).unwrap();
+        h.fail_over();
+        let kept = [0, MISSING_TOPIC_MS - INTERVAL_MS, INTERVAL_MS].map(|ms| {
+            h.advance(ms);
+            h.shard.sweep(&TestCluster::default(), |_| was_deleted, h.now);
+            h.commit();
+            h.shard.states.len()
+        });
+        assert_eq!(kept, if was_deleted { [0, 0, 0] } else { [1, 1, 0] });
+        h.pass_intervals(1);
+        h.fail_over();
+        assert!(h.shard.states.is_empty());
+    }
 }
 
 #[test]

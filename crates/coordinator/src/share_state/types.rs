@@ -135,6 +135,8 @@ pub enum StateRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateResponse {
     Done,
+    /// The write is done, but the coordinator is short of memory or ranges. The leader should hand out few records at a time.
+    Crowded,
     State(StoredState),
     Summary(StateSummary),
 }

@@ -75,6 +75,10 @@ impl GroupKind for StreamsGroup {
         self.members.contains_key(id)
     }
 
+    fn has_instance(&self, id: &str) -> bool {
+        self.static_members.contains_key(id)
+    }
+
     fn bytes(&self) -> usize {
         let of_offsets = |offsets: &TaskOffsets| {
             of_map(offsets) + offsets.keys().map(|task| 32 + task.subtopology.len()).sum::<usize>()

@@ -78,8 +78,4 @@ impl ClusterView for TestCluster {
     fn offset_extension_ms(&self, _: &str) -> i64 {
         self.offset_extension_ms
     }
-
-    fn overdue_offsets_bytes_max(&self) -> usize {
-        100 << 10
-    }
 }

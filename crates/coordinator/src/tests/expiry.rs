@@ -17,7 +17,6 @@ impl Harness {
         let topics = [OffsetTopic { name: "t".to_owned(), id, partitions: 1, error: None }];
         self.shard.commit_offsets(&request, 4, &topics, Token(0), self.now);
         self.settle();
-        self.shard.take_footprints();
     }
 
     fn has_offset_after(&mut self, days: i64) -> bool {
@@ -38,7 +37,7 @@ fn an_offset_stays_while_its_records_can_exist_unless_its_topic_is_gone() {
 }
 
 #[test]
-fn the_oldest_overdue_offsets_expire_when_there_are_too_many() {
+fn the_oldest_overdue_offsets_expire_when_memory_is_short() {
     let mut h = harness();
     h.cluster.offset_extension_ms = i64::MAX;
     let topic = h.cluster.put(1, "t", 1);
@@ -46,8 +45,15 @@ fn the_oldest_overdue_offsets_expire_when_there_are_too_many() {
         h.commit_to(&format!("g{day}"), topic, -1);
         h.advance(DAY_MS);
     }
-    assert!((15..100).contains(&h.shard.offset_count()), "{}", h.shard.offset_count());
-    assert!((385..400).all(|day| h.shard.has_group(&format!("g{day}"))));
+    assert_eq!(h.shard.offset_count(), 400);
+    let mut counts = Vec::new();
+    while h.shard.has_overdue_offsets() {
+        h.shard.shed_overdue_offsets(h.now);
+        (0..20).for_each(|_| h.advance(0));
+        counts.push(h.shard.offset_count());
+        assert!((400 - h.shard.offset_count()..400).all(|day| h.shard.has_group(&format!("g{day}"))));
+    }
+    assert!((295..305).contains(&counts[0]) && counts.last() == Some(&6), "{counts:?}");
 }
 
 #[test]

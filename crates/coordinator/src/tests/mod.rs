@@ -551,7 +551,7 @@ fn timers_of_many_groups_take_several_ticks() {
     let live = |h: &Harness| h.shard.summaries().filter(|group| group.members > 0).count();
     h.advance(60_000);
     assert!((1..1_000).contains(&live(&h)) && h.shard.next_deadline() > h.now.mono_ms);
-    (0..10).for_each(|_| h.advance(1));
+    (0..25).for_each(|_| h.advance(1));
     assert_eq!(live(&h), 0);
 }
 

@@ -38,7 +38,7 @@ impl TransactionShard {
         if id.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
-        self.entries.get(id).ok_or(ErrorCode::InvalidProducerIdMapping)
+        self.entries.get(id).map(|entry| &**entry).ok_or(ErrorCode::InvalidProducerIdMapping)
     }
 
     /// Handles transaction versions 0 and 1. Returns `Ok(Some)` for a retry of a completed request, and `Ok(None)` if
@@ -162,9 +162,9 @@ impl TransactionShard {
     pub(super) fn abort_timed_out(&mut self, now: Now) {
         let is_late = |e: &Entry| {
             let (start_ms, timeout_ms) = (e.current.start_ms, e.current.timeout_ms);
-            !e.is_changing && timeout_ms != i32::MAX && start_ms.saturating_add(i64::from(timeout_ms)) < now.wall_ms
+            !e.is_writing() && timeout_ms != i32::MAX && start_ms.saturating_add(i64::from(timeout_ms)) < now.wall_ms
         };
-        let late = self.ongoing.iter().filter(|id| self.entries.get(*id).is_some_and(is_late));
+        let late = self.ongoing.iter().filter(|id| self.entries.get(id.as_str()).is_some_and(|entry| is_late(entry)));
         self.has_unaborted = false;
         let mut partitions = 0;
         let late = Vec::from_iter(late.cloned());
@@ -177,7 +177,7 @@ impl TransactionShard {
                 Ok(()) => {
                     tracing::info!(transactional_id = id, "transaction timed out and is aborted");
                     self.report_revocation(&id, true, now);
-                    partitions += 1 + self.entries[&id].current.partitions.len();
+                    partitions += 1 + self.entries[id.as_str()].current.partitions.len();
                 }
                 // No spare producer id is available. The next check tries again.
                 Err(_) => self.has_unaborted = true,

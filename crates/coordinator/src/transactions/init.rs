@@ -29,10 +29,12 @@ impl TransactionShard {
         }
         if !self.entries.contains_key(id) {
             let new_id = self.take_id()?;
-            self.entries.insert(id.to_owned(), Entry::new(Transaction::new(new_id)));
+            let entry = Entry::new(Transaction::new(new_id), self.sender);
+            self.charges.replace((self.sender, 0), entry.charge(id));
+            self.entries.insert(id.into(), entry);
         }
         let entry = self.entries.get(id).expect("inserted above if it was missing");
-        if entry.is_changing {
+        if entry.is_writing() {
             return Err(ErrorCode::ConcurrentTransactions);
         }
         let current = &entry.current;

@@ -20,7 +20,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use crate::events::ShardEvent;
-use crate::footprint::Footprint;
+use crate::footprint::{Charge, Charges, NOBODY, allocated, entry_bytes, of_text};
 use crate::machine::{Output, Producer, Shard, Ticket, Token};
 use crate::records::ReplayError;
 use partitions::Addition;
@@ -36,6 +36,8 @@ const TOMBSTONES_MAX: usize = 256;
 /// A periodic check pauses after it has expired this many ids, or has aborted transactions with this many partitions.
 const CHECK_WORK_MAX: usize = 2_000;
 const CHECK_PAUSE_MS: i64 = 100;
+/// The memory of an open transaction without its partitions, which includes the first nodes of its sets.
+const OPEN_BYTES: usize = 1024;
 
 /// Bugs that tests switch on to prove that a checker detects them. A real node has all of them off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,13 +105,21 @@ enum OnCommit {
     Expire(Vec<String>),
 }
 
-/// Invariants: `current` is the committed state; `is_changing` is set exactly while a record of this id is written but
-/// not committed; `markers_left` is a subset of the partitions, and is empty unless the state is a Prepare state;
-/// `held` is empty unless the entry is busy.
+/// Invariants: `current` is the committed state; `change` exists only while a record of this id is written but not committed, or the
+/// state is a Prepare state.
 #[derive(Debug)]
 struct Entry {
     current: Transaction,
-    is_changing: bool,
+    /// The latest client that has initialized the id or ended a transaction. The id's memory counts for it.
+    client: u64,
+    change: Option<Box<Change>>,
+}
+
+/// A state change in progress. Invariant: `markers_left` is a subset of the partitions, and is empty unless the state is a Prepare state.
+#[derive(Debug, Default)]
+struct Change {
+    /// A record of the id is written but not committed.
+    is_writing: bool,
     markers_left: BTreeSet<TopicPartition>,
     /// The time at which the coordinator started to send markers.
     markers_since_ms: i64,
@@ -117,19 +127,38 @@ struct Entry {
 }
 
 impl Entry {
-    fn new(current: Transaction) -> Self {
-        Self { current, is_changing: false, markers_left: BTreeSet::new(), markers_since_ms: 0, held: Vec::new() }
+    fn new(current: Transaction, client: u64) -> Box<Self> {
+        Box::new(Self { current, client, change: None })
     }
 
-    /// A prepared transaction has its partitions three times.
-    fn footprint(&self, id: &str) -> Footprint {
+    /// Returns the client and the memory that counts for it. A prepared transaction has its partitions three times.
+    fn charge(&self, id: &str) -> (u64, usize) {
         let of_partitions: usize = self.current.partitions.iter().map(|(topic, _)| 3 * (64 + topic.len())).sum();
-        Footprint { key: Footprint::key_of(id), bytes: 2 * (size_of::<Entry>() + id.len()) + 200 + of_partitions }
+        let of_open = if self.current.state.is_idle() { 0 } else { OPEN_BYTES + id.len() + of_partitions };
+        (self.client, entry_bytes::<Box<str>, Box<Entry>>() + allocated(size_of::<Entry>()) + of_text(id) + of_open)
+    }
+
+    fn change_mut(&mut self) -> &mut Change {
+        self.change.get_or_insert_default()
+    }
+
+    fn is_writing(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| change.is_writing)
+    }
+
+    fn markers_left(&self) -> &BTreeSet<TopicPartition> {
+        static NONE: BTreeSet<TopicPartition> = BTreeSet::new();
+        self.change.as_ref().map_or(&NONE, |change| &change.markers_left)
     }
 
     /// Whether a state change is in progress.
     fn is_busy(&self) -> bool {
-        self.is_changing || self.current.state.is_prepared()
+        self.is_writing() || self.current.state.is_prepared()
+    }
+
+    /// Forgets the change, and returns the additions that have waited for it.
+    fn end_change(&mut self) -> Vec<Addition> {
+        self.change.take().map(|change| change.held).unwrap_or_default()
     }
 }
 
@@ -140,7 +169,7 @@ pub struct TransactionShard {
     coordinator_epoch: i32,
     /// The finalized level of the feature `transaction.version`.
     version: i16,
-    entries: BTreeMap<String, Entry>,
+    entries: BTreeMap<Box<str>, Box<Entry>>,
     ongoing: BTreeSet<String>,
     held_due: VecDeque<(i64, String)>,
     /// An unused producer id for the next request that needs one.
@@ -150,7 +179,9 @@ pub struct TransactionShard {
     outputs: Vec<Output<TransactionResponse>>,
     markers: Vec<Markers>,
     events: Vec<ShardEvent>,
-    footprints: Vec<Footprint>,
+    /// The client of the latest [`TransactionShard::claim`].
+    sender: u64,
+    charges: Charges,
     writes: BTreeMap<Ticket, OnCommit>,
     ticket_next: u64,
     abort_due_ms: i64,
@@ -173,7 +204,8 @@ impl TransactionShard {
             outputs: Vec::new(),
             markers: Vec::new(),
             events: Vec::new(),
-            footprints: Vec::new(),
+            sender: NOBODY,
+            charges: Charges::default(),
             writes: BTreeMap::new(),
             ticket_next: 0,
             abort_due_ms: now.mono_ms + config.abort_check_ms,
@@ -187,6 +219,30 @@ impl TransactionShard {
 
     pub fn has_id(&self, id: &str) -> bool {
         self.entries.contains_key(id)
+    }
+
+    /// Names the client of the next request. The id's memory counts for it from now on.
+    pub fn claim(&mut self, id: &str, client: u64) {
+        self.sender = client;
+        if let Some(entry) = self.entries.get_mut(id).filter(|entry| entry.client != client) {
+            let before = entry.charge(id);
+            entry.client = client;
+            self.charges.replace(before, entry.charge(id));
+        }
+    }
+
+    /// The client for which the id counts.
+    pub fn client_of(&self, id: &str) -> u64 {
+        self.entries.get(id).map_or(NOBODY, |entry| entry.client)
+    }
+
+    /// Removes an id, and refuses the additions that wait for it.
+    fn remove(&mut self, id: &str, code: ErrorCode) {
+        let Some(mut entry) = self.entries.remove(id) else { return };
+        self.charges.replace(entry.charge(id), (entry.client, 0));
+        for addition in entry.end_change() {
+            self.respond(addition.token, TransactionResponse::Added(code));
+        }
     }
 
     pub fn partition_count_of(&self, id: &str) -> usize {
@@ -228,7 +284,7 @@ impl TransactionShard {
 
     fn write_and_answer(&mut self, id: &str, next: Transaction, answers: Vec<(Token, TransactionResponse)>) {
         let record = next.record(id, if self.version >= transaction_version::FLEXIBLE_RECORDS { 1 } else { 0 });
-        self.entries.get_mut(id).expect("the caller has it").is_changing = true;
+        self.entries.get_mut(id).expect("the caller has it").change_mut().is_writing = true;
         let ticket = self.new_ticket();
         let is_end = matches!(answers[..], [(_, TransactionResponse::Ended(_))]);
         let (early, answers) = match self.config.planted.answer_ends_early.is_on() && is_end {
@@ -252,9 +308,10 @@ impl TransactionShard {
             TransactionState::Ongoing => self.ongoing.insert(id.to_owned()),
             _ => self.ongoing.remove(id),
         };
-        entry.is_changing = false;
+        let before = entry.charge(id);
+        entry.change_mut().is_writing = false;
         entry.current = next;
-        self.footprints.push(entry.footprint(id));
+        self.charges.replace(before, entry.charge(id));
         if entry.current.state.is_prepared() {
             self.emit_markers(id, now);
         }
@@ -263,12 +320,12 @@ impl TransactionShard {
     /// Emits the markers of a prepared transaction.
     fn emit_markers(&mut self, id: &str, now: Now) {
         let Some(entry) = self.entries.get_mut(id) else { return };
-        let current = &entry.current;
-        entry.markers_since_ms = now.wall_ms;
+        let (current, change) = (&entry.current, entry.change.get_or_insert_default());
+        change.markers_since_ms = now.wall_ms;
         if current.partitions.is_empty() || self.config.planted.complete_without_markers.is_on() {
             return self.complete(id);
         }
-        entry.markers_left = current.partitions.clone();
+        change.markers_left = current.partitions.clone();
         self.markers.push(Markers {
             transactional_id: id.to_owned(),
             producer: Producer { id: current.producer_id, epoch: current.epoch },
@@ -280,8 +337,9 @@ impl TransactionShard {
     }
 
     fn complete(&mut self, id: &str) {
-        let Some(entry) = self.entries.get(id) else { return };
-        let done = entry.current.completed(entry.markers_since_ms);
+        let Some(entry) = self.entries.get_mut(id) else { return };
+        let since_ms = entry.change_mut().markers_since_ms;
+        let done = entry.current.completed(since_ms);
         self.write(id, done, None);
     }
 
@@ -299,13 +357,13 @@ impl TransactionShard {
         let Some(entry) = self.entries.get_mut(id) else { return };
         let current = &entry.current;
         let is_same = producer == Producer { id: current.producer_id, epoch: current.epoch };
-        if !is_same || !current.state.is_prepared() || entry.is_changing || entry.markers_left.is_empty() {
+        if !is_same || !current.state.is_prepared() || entry.is_writing() || entry.markers_left().is_empty() {
             return;
         }
         for partition in partitions {
-            entry.markers_left.remove(partition);
+            entry.change_mut().markers_left.remove(partition);
         }
-        if entry.markers_left.is_empty() {
+        if entry.markers_left().is_empty() {
             self.complete(id);
         }
     }
@@ -326,14 +384,14 @@ impl TransactionShard {
         let oldest_ms = now.wall_ms - self.config.expiration_ms;
         let is_old = |e: &Entry| !e.is_busy() && e.current.state.is_idle() && e.current.updated_ms <= oldest_ms;
         let old: Vec<String> =
-            self.entries.iter().filter(|(_, e)| is_old(e)).take(CHECK_WORK_MAX).map(|(id, _)| id.clone()).collect();
+            self.entries.iter().filter(|(_, e)| is_old(e)).take(CHECK_WORK_MAX).map(|(id, _)| id.to_string()).collect();
         if old.len() == CHECK_WORK_MAX {
             self.expire_due_ms = now.mono_ms + CHECK_PAUSE_MS;
         }
         for ids in old.chunks(TOMBSTONES_MAX) {
             tracing::info!(ids = ids.len(), "transactional ids expire after transactional.id.expiration.ms");
             for id in ids {
-                self.entries.get_mut(id).expect("listed above").is_changing = true;
+                self.entries.get_mut(id.as_str()).expect("listed above").change_mut().is_writing = true;
             }
             let ticket = self.new_ticket();
             self.writes.insert(ticket, OnCommit::Expire(ids.to_vec()));
@@ -362,10 +420,10 @@ impl Shard for TransactionShard {
                     TransactionState::Ongoing => self.ongoing.insert(id.clone()),
                     _ => self.ongoing.remove(&id),
                 };
-                self.entries.insert(id, Entry::new(current));
+                self.entries.insert(id.into(), Entry::new(current, NOBODY));
             }
             None => {
-                self.entries.remove(&id);
+                self.entries.remove(id.as_str());
                 self.ongoing.remove(&id);
             }
         }
@@ -413,11 +471,11 @@ impl Shard for TransactionShard {
                 },
             );
         }
-        self.entries.entry(id.clone()).and_modify(|entry| entry.is_changing = false);
-        // A new id has no record yet.
-        if self.entries.get(&id).is_some_and(|entry| entry.current.epoch < 0) {
-            for addition in self.entries.remove(&id).into_iter().flat_map(|entry| entry.held) {
-                self.respond(addition.token, TransactionResponse::Added(code));
+        if let Some(entry) = self.entries.get_mut(id.as_str()) {
+            entry.change_mut().is_writing = false;
+            // A new id has no record yet.
+            if entry.current.epoch < 0 {
+                self.remove(&id, code);
             }
         }
         self.release_held(&id, now);
@@ -426,12 +484,12 @@ impl Shard for TransactionShard {
 
     /// Completes the transactions that an earlier coordinator prepared.
     fn on_loaded(&mut self, (): &(), now: Now) {
-        self.footprints.extend(self.entries.iter().map(|(id, entry)| entry.footprint(id)));
+        self.entries.iter().for_each(|(id, entry)| self.charges.replace((NOBODY, 0), entry.charge(id)));
         if self.config.planted.forget_prepared.is_on() {
             return;
         }
         let prepared = self.entries.iter().filter(|(_, e)| e.current.state.is_prepared());
-        let ids: Vec<String> = prepared.map(|(id, _)| id.clone()).collect();
+        let ids: Vec<String> = prepared.map(|(id, _)| id.to_string()).collect();
         for id in ids {
             self.emit_markers(&id, now);
         }
@@ -446,11 +504,7 @@ impl Shard for TransactionShard {
                 self.release_held(&id, now);
             }
             Some(OnCommit::Expire(ids)) => {
-                self.footprints.extend(ids.iter().map(|id| Footprint { key: Footprint::key_of(id), bytes: 0 }));
-                let gone: Vec<Entry> = ids.iter().filter_map(|id| self.entries.remove(id)).collect();
-                for addition in gone.into_iter().flat_map(|entry| entry.held) {
-                    self.respond(addition.token, TransactionResponse::Added(ErrorCode::InvalidProducerIdMapping));
-                }
+                ids.iter().for_each(|id| self.remove(id, ErrorCode::InvalidProducerIdMapping))
             }
         }
     }
@@ -463,8 +517,8 @@ impl Shard for TransactionShard {
         std::mem::take(&mut self.events)
     }
 
-    fn take_footprints(&mut self) -> Vec<Footprint> {
-        std::mem::take(&mut self.footprints)
+    fn take_charges(&mut self) -> Vec<Charge> {
+        self.charges.take()
     }
 
     fn next_deadline(&self) -> i64 {
@@ -485,10 +539,10 @@ impl Shard for TransactionShard {
                 entry.current.check();
             }
             let is_ongoing = entry.current.state == TransactionState::Ongoing;
-            assert_eq!(is_ongoing, self.ongoing.contains(id), "{id}: the set of ongoing transactions is wrong");
-            assert!(entry.held.is_empty() || entry.is_busy(), "{id}: an idle entry holds an addition");
+            assert_eq!(is_ongoing, self.ongoing.contains(&**id), "{id}: the set of ongoing transactions is wrong");
+            assert!(entry.change.is_none() || entry.is_busy(), "{id}: an idle entry has a change");
             assert!(
-                entry.markers_left.is_subset(&entry.current.partitions),
+                entry.markers_left().is_subset(&entry.current.partitions),
                 "{id}: markers are due for partitions outside the transaction"
             );
         }

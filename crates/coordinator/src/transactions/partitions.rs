@@ -43,7 +43,7 @@ impl TransactionShard {
             // answers CONCURRENT_TRANSACTIONS and the leader retries after 20 ms, so a transaction that spans three
             // leaders pays that delay three times, even on an idle cluster.
             Some(entry) if entry.is_busy() && client_version >= transaction_version::EPOCH_PER_TRANSACTION => {
-                entry.held.push(addition);
+                entry.change_mut().held.push(addition);
                 self.held_due.push_back((now.mono_ms + HOLD_MS, id.to_owned()));
                 return;
             }
@@ -84,7 +84,7 @@ impl TransactionShard {
     /// Applies the waiting additions once the state change is complete.
     pub(super) fn release_held(&mut self, id: &str, now: Now) {
         let Some(entry) = self.entries.get_mut(id).filter(|entry| !entry.is_busy()) else { return };
-        let held = std::mem::take(&mut entry.held);
+        let held = entry.end_change();
         if !held.is_empty() {
             self.add(id, held, now);
         }
@@ -93,8 +93,8 @@ impl TransactionShard {
     /// Fails the additions that have waited too long. The client retries them.
     pub(super) fn refuse_held(&mut self, now: Now) {
         while let Some((_, id)) = self.held_due.pop_front_if(|(until_ms, _)| *until_ms <= now.mono_ms) {
-            let Some(entry) = self.entries.get_mut(&id) else { continue };
-            let late: Vec<Addition> = entry.held.extract_if(.., |held| held.until_ms <= now.mono_ms).collect();
+            let Some(change) = self.entries.get_mut(id.as_str()).and_then(|it| it.change.as_mut()) else { continue };
+            let late: Vec<Addition> = change.held.extract_if(.., |held| held.until_ms <= now.mono_ms).collect();
             for addition in late {
                 self.respond(addition.token, TransactionResponse::Added(ErrorCode::ConcurrentTransactions));
             }

@@ -24,6 +24,8 @@ const LOAD_TAG: u32 = UNLOAD_TAG + 1;
 const DEAD_LETTERS_TAG: u32 = chronicle::TAG + 18;
 /// This field marks the partitions of InitializeShareGroupState whose initialization is repeated. Apache Kafka ignores it.
 const REPEATED_TAG: u32 = chronicle::TAG + 22;
+/// This field marks the partitions of a WriteShareGroupState response whose result is [`StateResponse::Crowded`].
+const CROWDED_TAG: u32 = chronicle::TAG + 22;
 
 /// The items of a message, each with its topic id and partition.
 pub(crate) type Items<T> = Vec<(Uuid, i32, T)>;
@@ -198,7 +200,11 @@ pub(super) fn encode_response(reply: ReplyTo, items: &Items<StateResult>) -> Res
             })
         }
         ApiKey::WriteShareGroupState => {
-            response!(WriteShareGroupStateResponse, write_share_group_state_response::WriteStateResult, |out, _| ())
+            response!(WriteShareGroupStateResponse, write_share_group_state_response::WriteStateResult, |out, found| {
+                if *found == StateResponse::Crowded {
+                    out.unknown_tags = UnknownTags::one(CROWDED_TAG, &[]);
+                }
+            })
         }
         ApiKey::DeleteShareGroupState => {
             response!(DeleteShareGroupStateResponse, delete_share_group_state_response::DeleteStateResult, |out, _| ())
@@ -240,7 +246,9 @@ pub(super) fn parse_response(
             Offset(p.start_offset),
             &convert_batches!(p.state_batches => StateBatch)
         ))),
-        ApiKey::WriteShareGroupState => parse!(WriteShareGroupStateResponse, |p| StateResponse::Done),
+        ApiKey::WriteShareGroupState => parse!(WriteShareGroupStateResponse, |p| {
+            if p.unknown_tags.contains(CROWDED_TAG) { StateResponse::Crowded } else { StateResponse::Done }
+        }),
         ApiKey::DeleteShareGroupState => parse!(DeleteShareGroupStateResponse, |p| StateResponse::Done),
         _ => parse!(ReadShareGroupStateSummaryResponse, |p| StateResponse::Summary(StateSummary {
             state_epoch: p.state_epoch,

@@ -272,7 +272,8 @@ impl Coordinators {
                     self.outcomes.push(Outcome::ShareStateRead { id, result });
                 }
                 (Caller::PartitionWrite(id), _) => {
-                    self.outcomes.push(Outcome::ShareStateWritten { id, result: error.map_or(Ok(()), Err) });
+                    let is_crowded = result == Ok(StateResponse::Crowded);
+                    self.outcomes.push(Outcome::ShareStateWritten { id, result: error.map_or(Ok(is_crowded), Err) });
                 }
                 (Caller::Operation(id), Ok(StateResponse::Summary(summary))) if summary.has_dead_letters => {
                     self.on_operation_result(id, partition, Some(HAS_DEAD_LETTERS), world)

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coordinator::share_partition::RANGES_MAX;
 use coordinator::share_state::*;
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
@@ -21,7 +22,6 @@ use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
 
-const MEASURE_MS: i64 = 200;
 const WARNING_INTERVAL_MS: i64 = 10_000;
 
 struct PendingRequest {
@@ -34,13 +34,10 @@ struct PendingRequest {
 /// Invariant: a pending request waits for exactly `left` share partitions.
 pub(in crate::coordinators) struct StateService {
     config: ShareStateConfig,
-    /// A waiter is the id of a request and the index of a share partition in it.
-    pub runtime: Runtime<ShareStateShard, (u64, usize)>,
+    /// A waiter is the id of a request, the index of a share partition in it, and whether its success is [`StateResponse::Crowded`].
+    pub runtime: Runtime<ShareStateShard, (u64, usize, bool)>,
     request_next: u64,
     requests: BTreeMap<u64, PendingRequest>,
-    /// An upper bound of [`StateService::extra_bytes`] until the next measurement.
-    used_bytes: usize,
-    measure_at_ms: i64,
     warned_ms: Option<i64>,
 }
 
@@ -56,63 +53,34 @@ impl StateService {
             cold_snapshot_interval_ms: config.share_coordinator_cold_partition_snapshot_interval_ms,
             planted,
         };
-        Self {
-            config,
-            runtime,
-            request_next: 0,
-            requests: BTreeMap::new(),
-            used_bytes: 0,
-            measure_at_ms: i64::MIN,
-            warned_ms: None,
-        }
-    }
-
-    pub fn extra_bytes(&self) -> usize {
-        self.runtime.loaded_shards().flat_map(ShareStateShard::extra_bytes).map(|(_, bytes)| bytes).sum()
+        Self { config, runtime, request_next: 0, requests: BTreeMap::new(), warned_ms: None }
     }
 
     fn largest_group(&self) -> Option<&str> {
         let mut sums = BTreeMap::<&str, usize>::new();
-        for (group, bytes) in
-            self.runtime.loaded_shards().flat_map(ShareStateShard::extra_bytes).filter(|(_, bytes)| *bytes > 0)
-        {
-            *sums.entry(group).or_default() += bytes;
+        let partitions = self.runtime.loaded_shards().flat_map(ShareStateShard::extra_batches_by_group);
+        for (group, count) in partitions.filter(|(_, count)| *count > 0) {
+            *sums.entry(group).or_default() += count;
         }
-        sums.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(group, _)| group)
+        sums.into_iter().max_by_key(|(_, count)| *count).map(|(group, _)| group)
     }
 
-    // DIFFERS: Kafka's share coordinator keeps any number of ranges. Zwirn refuses writes that add many once their memory is used up.
-    fn has_memory_for(
-        &mut self,
-        shard: i32,
-        key: &SharePartitionKey,
-        request: &StateRequest,
-        world: &World<'_>,
-    ) -> bool {
-        let (StateRequest::Write(write), Some(shard)) = (request, self.runtime.peek(shard)) else { return true };
-        let (limit, now_ms) = (world.memory.limit(Use::ShareState), world.now.mono_ms);
-        if now_ms >= self.measure_at_ms && shard.growth(key, write, usize::MAX) != Some(0) {
-            (self.used_bytes, self.measure_at_ms) = (self.extra_bytes(), now_ms + MEASURE_MS);
-        }
-        let room = limit.saturating_sub(self.used_bytes);
-        let growth = shard.growth(key, write, room);
-        if let Some(bytes) = growth.filter(|bytes| *bytes <= room) {
-            self.used_bytes += bytes;
-            return true;
-        }
-        if self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
+    /// Whether the leader of a share partition has to hand out few records at a time. Writes are never refused for memory, so this is
+    /// true while there is still room for the acknowledgements of the records that are out. All groups are one holder, because the
+    /// coordinator does not know their clients. Partitions with few ranges go on until the ledger is full.
+    fn is_crowded(&mut self, shard: i32, key: &SharePartitionKey, world: &World<'_>) -> bool {
+        let extra = self.runtime.peek(shard).map_or(0, |shard| shard.extra_batches_of(key));
+        let (used, now_ms) = (world.memory.used(Use::ShareState), world.now.mono_ms);
+        let is_short = world.memory.room(Use::ShareState, used, used) == 0
+            && (extra > 0 || used >= world.memory.limit(Use::ShareState));
+        if is_short && self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
             self.warned_ms = Some(now_ms);
-            let why = match growth {
-                None => "its partition has too many ranges behind an unfinished record".to_owned(),
-                Some(_) => format!(
-                    "the ranges of all groups have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
-                    limit >> 20
-                ),
-            };
-            let (group, largest_group) = (&*key.group, self.largest_group());
-            tracing::warn!(group, largest_group, "the share coordinator refused a write: {why}");
+            tracing::warn!(
+                largest_group = self.largest_group(),
+                "the share coordinator is short of memory (zwirn.memory.max.bytes), so groups get few records at a time; delete the offsets of abandoned share groups"
+            );
         }
-        false
+        is_short || extra + RANGES_MAX > BATCHES_MAX
     }
 
     pub fn check(&self) {
@@ -123,7 +91,7 @@ impl StateService {
 
 impl Coordinators {
     pub fn share_state_bytes(&self) -> usize {
-        self.share.service.extra_bytes()
+        self.share.service.runtime.loaded_shards().map(ShareStateShard::extra_bytes).sum()
     }
 
     /// Handles a request of any of the share coordinator's APIs. The response arrives as an [`Outcome`].
@@ -138,11 +106,8 @@ impl Coordinators {
         for (index, (topic, partition, request)) in items.into_iter().enumerate() {
             let key = SharePartitionKey { group: group.clone(), topic, partition };
             let shard = router.partition_of(&key, partitions);
-            if !service.has_memory_for(shard, &key, &request, world) {
-                pending.results.push((topic, partition, Err(ErrorCode::ThrottlingQuotaExceeded.into())));
-                continue;
-            }
-            let code = match service.runtime.call(shard, (id, index)) {
+            let is_crowded = matches!(request, StateRequest::Write(_)) && service.is_crowded(shard, &key, world);
+            let code = match service.runtime.call(shard, (id, index, is_crowded)) {
                 Ok((shard, token)) => {
                     shard.handle(&key, &request, world, token, world.now);
                     pending.left += 1;
@@ -165,9 +130,13 @@ impl Coordinators {
         let StateService { config, runtime, .. } = &mut self.share.service;
         let mut make = |_epoch: i32| ShareStateShard::new(*config, world.now);
         let busy = runtime.drive(topic, replicas, &mut make, &(), world.now);
-        // The footprint of a share group includes the state of its partitions.
+        // The memory of a share group includes the state of its partitions.
         runtime.take_resizes();
+        let mut swept = Vec::new();
         for (partition, shard) in runtime.take_driven() {
+            swept.extend(
+                shard.sweep(world, |topic| self.deleted_topics.contains(&topic), world.now).then_some(partition),
+            );
             let Some((key, offset)) =
                 topic.map(|topic| PartitionKey::new(topic, partition)).zip(shard.take_prunable_offset())
             else {
@@ -183,21 +152,24 @@ impl Coordinators {
                 self.share.status.pruned_offsets.insert(partition, offset.0);
             }
         }
+        // These shards have tombstones to write.
+        swept.iter().for_each(|partition| _ = runtime.serving(*partition));
         self.share.write_latency.tick(world.now.mono_ms);
         self.answer_state_requests(Some(world.now));
-        busy
+        busy || !swept.is_empty()
     }
 
     /// Without the time, the requests do not count for the latency.
     pub(in crate::coordinators) fn answer_state_requests(&mut self, now: Option<Now>) {
         for completion in self.share.service.runtime.take_completions() {
-            let ((id, index), result) = match completion {
+            let ((id, index, is_crowded), result) = match completion {
                 Completion::Answered(place, result) => (place, result),
                 Completion::Refused(place, code) => (place, Err(code.into())),
             };
             let requests = &mut self.share.service.requests;
             let pending = requests.get_mut(&id).expect("a request waits for all its share partitions");
-            pending.results[index].2 = result;
+            pending.results[index].2 =
+                result.map(|response| if is_crowded { StateResponse::Crowded } else { response });
             pending.left -= 1;
             if pending.left > 0 {
                 continue;
