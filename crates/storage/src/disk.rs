@@ -74,7 +74,7 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// The free and total bytes of the file system of `path`.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
-    /// Creates an empty file that takes this much space. It may do nothing.
+    /// Creates an empty file that takes this much space. It may do nothing, as in a [`crate::Backlog`].
     fn allocate(&self, _path: &Path, _bytes: u64) -> io::Result<()> {
         Ok(())
     }

@@ -83,14 +83,9 @@ impl Node {
         now: Now,
     ) -> Result<Node, StartError> {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let plain_disk = disk.clone();
         let backlog = Backlog::new(disk, &[config.log_dirs.clone(), vec![config.metadata_log_dir.clone()]].concat());
         let disk: DiskRef = backlog.clone();
         let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk)?;
-        // The recovery and the first election may need the space of the spare files.
-        for dir in log_dirs.iter().filter(|dir| config.roles.broker && config.log_dirs.contains(&dir.path)) {
-            let _ = storage::free_space::measure(&*plain_disk, &dir.path);
-        }
         let metadata_dir = log_dirs.iter().find(|dir| dir.path == config.metadata_log_dir).expect("it is open");
         let quorum = quorum_config(&config, metadata_dir, &cluster_id, planted.raft);
         let (mut quorum, bootstrap) = open_metadata(quorum, metadata_dir, &config, &disk, rng.u64(..), now)?;
@@ -260,6 +255,10 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef) -> Result<OpenDirectories, Sta
     if let (true, 0, Some(first)) = (config.roles.broker, serves, missing.first()) {
         let error = std::io::Error::other("this directory cannot be used, and no other is left");
         return Err(StartError::Dir(first_error.unwrap_or(DirError::Io(first.clone(), error))));
+    }
+    // The recovery and the first election may need the space of the spare files.
+    for dir in others.iter().chain([&metadata]) {
+        let _ = storage::free_space::measure(&**disk, &dir.path);
     }
     // The directories keep the order of `log.dirs`. A separate metadata directory comes last.
     let place = |dir: &LogDir| config.log_dirs.iter().position(|path| *path == dir.path).unwrap_or(usize::MAX);

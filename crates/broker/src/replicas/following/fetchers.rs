@@ -292,6 +292,21 @@ impl Fetchers {
     }
 }
 
+// DIFFERS: In Kafka, each fetcher may ask for `replica.fetch.response.max.bytes`. Here the fetchers of one leader divide that,
+// down to `replica.fetch.max.bytes` each, so that a follower which catches up does not take the leader's memory for responses.
+#[inline]
+fn leader_limits(config: &NodeConfig) -> Limits {
+    let response_bytes = config.replica_fetch_response_max_bytes;
+    let share = response_bytes / fetchers_per_leader(config) as i32;
+    Limits {
+        min_bytes: config.replica_fetch_min_bytes,
+        max_wait_ms: i32::try_from(config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
+        // A limit of 0 would tell the leader that the disk is full.
+        partition_max_bytes: config.replica_fetch_max_bytes.max(1),
+        response_max_bytes: share.max(config.replica_fetch_max_bytes).min(response_bytes),
+    }
+}
+
 /// A full replica would drop the records. The leader still sends one batch in each response.
 #[cold]
 fn ask_only_for_offsets(request: &mut protocol::messages::FetchRequest<'_>, table: &ReplicaTable) {
@@ -318,16 +333,7 @@ fn send_fetch(
     let Some(peer) = peer else {
         return fetcher.on_failure(world.now.mono_ms + REFUSED_BACKOFF_MS);
     };
-    // DIFFERS: In Kafka, each fetcher may ask for `replica.fetch.response.max.bytes`. Here the fetchers of one leader divide that,
-    // down to `replica.fetch.max.bytes` each, so that a follower which catches up does not take the leader's memory for responses.
-    let response_bytes = world.config.replica_fetch_response_max_bytes;
-    let share = response_bytes / fetchers_per_leader(world.config) as i32;
-    let mut limits = Limits {
-        min_bytes: world.config.replica_fetch_min_bytes,
-        max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
-        partition_max_bytes: world.config.replica_fetch_max_bytes.max(1),
-        response_max_bytes: share.max(world.config.replica_fetch_max_bytes).min(response_bytes),
-    };
+    let mut limits = leader_limits(world.config);
     if let Some(source) = source {
         limits = source.limits;
         let waits =

@@ -166,7 +166,6 @@ impl ResponseHandler<'_> {
     ) -> FetcherOutcome {
         let FetchResult { key, position: asked, data } = part;
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
-        let backoff_ms = world.config.replica_fetch_backoff_ms;
         if self.rollback.is_new_pause(key.topic_id, &data.unknown_tags) {
             self.notices.push(Notice::RetentionPaused(key.topic_id, data.unknown_tags.clone()));
         }
@@ -190,16 +189,8 @@ impl ResponseHandler<'_> {
         let partition = &mut replica.partition;
         let (log_start, high_watermark) = (Offset(data.log_start_offset), Offset(data.high_watermark));
         let start = tagged_start(log_start, &data.unknown_tags);
-        if lacks_remote_head(partition.log(), log_start) {
-            let start = start.unwrap_or(LeaderStart::requested(log_start));
-            self.notices.push(Notice::Truncate(key, Truncation::StartOver(start)));
-            return later(backoff_ms);
-        }
-        if partition.log_mut().lower_start_if_empty(log_start) {
-            self.notices.push(Notice::CheckDamage(key));
-        }
-        if partition.log_mut().poll_lowered_start() {
-            return later(CONGESTION_BACKOFF_MS);
+        if let Some(wait_ms) = self.align_start(partition, log_start, start, world) {
+            return later(wait_ms);
         }
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
@@ -228,6 +219,26 @@ impl ResponseHandler<'_> {
         }
         let chunk = Chunk { offset: asked.offset, end: high_watermark, bytes: records.len() };
         self.on_appended(&mut replica, chunk, &fed, world)
+    }
+
+    /// Lowers the start of an empty log to its leader's. Returns how long the follower waits for that before it takes records.
+    #[inline]
+    fn align_start(
+        &self,
+        partition: &mut Partition,
+        log_start: Offset,
+        start: Option<LeaderStart>,
+        world: &World<'_>,
+    ) -> Option<i64> {
+        if lacks_remote_head(partition.log(), log_start) {
+            let start = start.unwrap_or(LeaderStart::requested(log_start));
+            self.notices.push(Notice::Truncate(partition.key, Truncation::StartOver(start)));
+            return Some(world.config.replica_fetch_backoff_ms);
+        }
+        if partition.log_mut().lower_start_if_empty(log_start) {
+            self.notices.push(Notice::CheckDamage(partition.key));
+        }
+        partition.log_mut().poll_lowered_start().then_some(CONGESTION_BACKOFF_MS)
     }
 
     #[inline]
