@@ -106,6 +106,8 @@ mod share_leases;
 mod share_progress;
 #[path = "cluster/share_start.rs"]
 mod share_start;
+#[path = "cluster/strays.rs"]
+mod strays;
 #[path = "cluster/suspect_leader.rs"]
 mod suspect_leader;
 #[path = "cluster/tiered.rs"]

@@ -129,6 +129,9 @@ pub struct Partition {
     pub is_recovering: bool,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
+    /// The latest leader epoch that may have begun without some committed records: with an unclean election, or after a time
+    /// without a leader. A log that has followed no leader since may have their only copy. Each node derives it from the changes.
+    pub doubtful_epoch: LeaderEpoch,
 }
 
 impl Partition {
@@ -215,8 +218,6 @@ pub struct MetadataDelta {
     pub mirrors_changed: bool,
     /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
-    /// The partitions with an unclean election, or with an election after a time without a leader. Their leaders may lack committed records.
-    pub doubtful_elections: BTreeSet<PartitionKey>,
     pub everything: bool,
 }
 
@@ -584,6 +585,7 @@ impl MetadataImage {
             is_recovering: r.leader_recovery_state == leader_recovery_state::RECOVERING,
             leader_epoch: LeaderEpoch(r.leader_epoch),
             partition_epoch: r.partition_epoch,
+            doubtful_epoch: crate::snapshot::doubtful_epoch(r),
         };
         self.topic_mut("PartitionRecord", r.topic_id)?.partitions.insert(r.partition_id, Box::new(partition));
         delta.partitions.insert(PartitionKey::new(r.topic_id, r.partition_id));
@@ -605,7 +607,9 @@ impl MetadataImage {
                     && partition.is_outsider(NodeId(r.leader))
                     && !partition.has_forgotten_leadership());
             delta.unclean_elections += u64::from(is_unclean);
-            delta.doubtful_elections.extend((is_unclean || !partition.has_leader()).then_some(key));
+            if is_unclean || !partition.has_leader() {
+                partition.doubtful_epoch = partition.leader_epoch + 1;
+            }
         }
         partition.merge(r);
         delta.partitions.insert(key);

@@ -6,6 +6,7 @@ mod choosers;
 pub mod config;
 pub mod controller;
 mod defaults;
+mod deleted_topics;
 pub mod features;
 pub mod health;
 pub mod image;
@@ -22,6 +23,7 @@ pub use choosers::{Choosers, DEAD_LETTER_COPIES};
 pub use controller::{
     Bootstrap, Controller, ControllerResult, ControllerSettings, INTACT_INCARNATIONS_TAG, Preprocessed,
 };
+pub use deleted_topics::is_topic_deleted;
 pub use features::MetadataVersion;
 pub use image::{ConfigResource, MetadataDelta, MetadataImage, NO_LEADER, RESTORE_KEY, ReplayError};
 

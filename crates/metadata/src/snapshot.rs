@@ -1,12 +1,12 @@
 //! Converts the image to records, in the order in which Kafka's `MetadataImage.write` puts them into a snapshot.
 //! Applying them to an empty image reproduces this one.
 
-use protocol::NodeId;
 use protocol::messages::client_quota_record::EntityData;
 use protocol::messages::register_broker_record::{BrokerEndpoint, BrokerFeature};
 use protocol::messages::register_controller_record::{ControllerEndpoint, ControllerFeature};
 use protocol::messages::*;
-use protocol::wire::{EncodeError, Uuid};
+use protocol::wire::{EncodeError, UnknownTags, Uuid};
+use protocol::{LeaderEpoch, NodeId};
 
 use crate::features::METADATA_VERSION;
 use crate::image::{BrokerRegistration, ControllerRegistration, MetadataImage, Partition};
@@ -152,7 +152,7 @@ pub(crate) fn partition_record(topic_id: Uuid, number: i32, p: &Partition) -> Re
     let some = |list: &Vec<NodeId>| (!list.is_empty()).then(|| NodeId::to_wire(list));
     // The ids are all zero if the partition was written at a level without directories.
     let has_directories = p.directories.iter().any(|id| !id.is_zero());
-    MetadataRecord::Partition(PartitionRecord {
+    let mut record = PartitionRecord {
         partition_id: number,
         topic_id,
         replicas: NodeId::to_wire(&p.replicas),
@@ -167,13 +167,27 @@ pub(crate) fn partition_record(topic_id: Uuid, number: i32, p: &Partition) -> Re
         eligible_leader_replicas: some(&p.elr),
         last_known_elr: some(&p.last_known_elr),
         ..Default::default()
-    })
+    };
+    if doubtful_epoch(&record) != p.doubtful_epoch {
+        record.unknown_tags = UnknownTags::one(DOUBTFUL_EPOCH_TAG, &p.doubtful_epoch.0.to_be_bytes());
+    }
+    MetadataRecord::Partition(record)
+}
+
+/// This field of a PartitionRecord has the [`Partition::doubtful_epoch`]. Apache Kafka ignores it, and leaves it out of its snapshots.
+const DOUBTFUL_EPOCH_TAG: u32 = 0x5a57;
+
+/// Without the field, any election of the partition may have been unclean, unless the partition is new.
+pub(crate) fn doubtful_epoch(record: &PartitionRecord) -> LeaderEpoch {
+    match record.unknown_tags.get(DOUBTFUL_EPOCH_TAG).and_then(|bytes| bytes.first_chunk()) {
+        Some(bytes) => LeaderEpoch(i32::from_be_bytes(*bytes)),
+        None if record.partition_epoch == 0 => LeaderEpoch::NONE,
+        None => LeaderEpoch(record.leader_epoch),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use protocol::LeaderEpoch;
-
     use super::*;
     use crate::image::Topic;
     use crate::image::{ConfigResource, MetadataDelta};
@@ -197,6 +211,7 @@ mod tests {
             is_recovering: true,
             leader_epoch: LeaderEpoch(4),
             partition_epoch: 9,
+            doubtful_epoch: LeaderEpoch(2),
         };
         image.topic_ids.insert("t".to_owned(), id);
         let topic = Topic { name: "t".to_owned(), id, partitions: [(0, Box::new(partition))].into() };

@@ -5,6 +5,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
+use storage::disposal::UnconfirmedTail;
 use storage::quarantine::Reason;
 use storage::rebuild::Rebuild;
 use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, LeaderStart, Log, Payload, StorageError};
@@ -110,10 +111,10 @@ pub struct Partition {
     append_time_ms: i64,
     /// Remote storage has the offsets from the local start to this one. It is `None` until that is known.
     pub(crate) copied_end: Option<Offset>,
-    /// A reassignment must not delete the log, for example because a copy in remote storage is missing, damaged or out of reach.
+    /// A reassignment must keep the records, because a copy in remote storage is missing, damaged or out of reach.
     pub may_have_last_copy: bool,
-    /// An election may have chosen a leader that lacks committed records of this log. A successful fetch rules that out.
-    pub may_be_ahead_of_leader: bool,
+    /// The latest leader epoch in which the log is known to have been a prefix of the leader's.
+    confirmed_epoch: LeaderEpoch,
     /// The uncommitted records below this offset may have been acknowledged. They were produced without `acks=all`, or in an
     /// earlier leader epoch.
     early_ack_end: Offset,
@@ -155,7 +156,7 @@ impl Partition {
             key,
             topic,
             local,
-            may_be_ahead_of_leader: log.size_bytes() > 0,
+            confirmed_epoch: log.latest_epoch().unwrap_or(LeaderEpoch::NONE),
             log,
             high_watermark,
             leader_high_watermark: Offset::NONE,
@@ -348,15 +349,19 @@ impl Partition {
         Ok(!same_epoch || was_leader != self.is_leader())
     }
 
-    /// Ends the role of a replica that a reassignment has removed. Returns the offset from which its log may have the only
-    /// copy of acknowledged records, unless the whole log has to stay.
-    pub fn retire(&mut self, remaining: &[NodeId]) -> Option<Offset> {
+    /// Returns the acknowledged records that only this replica may have, after a reassignment has removed it. The leader of
+    /// `doubtful_epoch` may have lacked committed ones.
+    pub fn unconfirmed_tail(&self, remaining: &[NodeId], doubtful_epoch: LeaderEpoch) -> Option<UnconfirmedTail> {
         let copied_ends = remaining.iter().filter_map(|id| self.follower_offsets(*id)).map(|offsets| offsets.end);
         let copied_end = copied_ends.fold(self.high_watermark, Offset::max);
-        (self.role, self.was_sole_leader) = (Role::Idle, false);
-        self.may_have_last_copy |= self.may_be_ahead_of_leader && self.log.size_bytes() > 0;
-        let has_tail = std::mem::replace(&mut self.early_ack_end, Offset::NONE) > copied_end;
-        (has_tail && !self.may_have_last_copy).then_some(copied_end)
+        let tail = if self.confirmed_epoch < doubtful_epoch {
+            Some((Offset::ZERO, Reason::LostByLeader))
+        } else if self.may_have_last_copy {
+            Some((Offset::ZERO, Reason::ExpiredByLeader))
+        } else {
+            (self.early_ack_end > copied_end).then_some((copied_end, Reason::Diverged))
+        };
+        tail.filter(|_| self.log.size_bytes() > 0)
     }
 
     fn become_leader(&mut self, now: Now) -> Result<(), StorageError> {
@@ -367,7 +372,7 @@ impl Partition {
         tracing::info!(topic = %self.topic, partition = self.key.partition, epoch = epoch.0, start = start.0, high_watermark = self.high_watermark.0, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
         leader.reset_followers(&self.state, self.local, start, now);
-        (self.role, self.may_be_ahead_of_leader) = (Role::Leader(leader), false);
+        (self.role, self.confirmed_epoch) = (Role::Leader(leader), epoch);
         Ok(())
     }
 
@@ -508,7 +513,7 @@ impl Partition {
         let appended = self.log.append_as_follower(records, epoch_at_fetch, now);
         // The batches before a bad one are in the log, so the high watermark is updated even after
         // an error.
-        (self.leader_high_watermark, self.may_be_ahead_of_leader) = (leader_high_watermark, false);
+        (self.leader_high_watermark, self.confirmed_epoch) = (leader_high_watermark, epoch_at_fetch);
         let moved = self.follow_high_watermark();
         let appended = appended?.is_some();
         let is_new_start =

@@ -74,7 +74,7 @@ pub use log_dir::{
 pub use new_logs::{NewLog, NewLogs};
 pub use payload::{OwnedPayload, Payload};
 pub use producers::{ProducerEntry, ProducerStates};
-pub use recovery::{Evidence, OpenOptions};
+pub use recovery::{Evidence, OpenOptions, read_topic_id};
 pub use requested_start::LeaderStart;
 pub use segment::CachedBatch;
 pub use stray_logs::{StrayKind, StrayLog};

@@ -24,7 +24,7 @@ const KIND_FILE: &str = "zwirn-stray-kind";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StrayKind {
     /// The partition has moved to other brokers, or the log is a move's copy of another stray. It may have keys whose tombstones are
-    /// gone, so nothing opens it again.
+    /// gone, so nothing opens it again. It stays until the quarantine has the records that no other replica may have.
     Outdated,
     /// The metadata was lost or restored, and the broker has had no other log of the partition since.
     Orphaned,

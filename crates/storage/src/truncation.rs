@@ -23,8 +23,6 @@ const INLINE_BYTES_MAX: u64 = 8 << 20;
 pub enum Truncation {
     /// See [`Log::truncate_to`].
     To(Offset, Reason),
-    /// The log is about to be deleted, and the quarantine keeps its records from this offset on.
-    Retire(Offset),
     /// The leader's log starts behind this log's end.
     StartOver(LeaderStart),
     /// The leader has the records behind this log's end only in remote storage.
@@ -51,7 +49,6 @@ impl TruncationWork {
                 Ok(None) => log.truncate_to(offset, reason, now).map(|()| None),
                 other => other,
             },
-            Truncation::Retire(offset) => log.quarantine_tail(offset, Reason::Diverged, now).map(|()| None),
             Truncation::StartOver(start) => log.start_over(start, now).map(|()| None),
             Truncation::SkipToRemoteEnd(ref state) => {
                 let kept =

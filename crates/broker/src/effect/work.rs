@@ -95,6 +95,7 @@ pub enum Job {
     /// Reads batches for another replica's repair.
     ReadForRepair(Box<SourceRead>),
     ScrubMetadata(Box<raft::FileCheck>),
+    QuarantineMoved(Box<storage::disposal::MovedLog>),
     /// Lists the stray logs of these log directories.
     ListStrays(storage::DiskRef, Vec<std::path::PathBuf>),
     /// One step of the replay after a repair.
@@ -140,6 +141,7 @@ pub enum Output {
     Patch(Box<PatchResult>),
     Rebuild(Box<Rebuild>, io::Result<RebuildStep>),
     ReadForRepair(io::Result<Box<SourceAnswer>>),
+    QuarantineMoved(Box<storage::disposal::MovedLog>, io::Result<Vec<storage::quarantine::Entry>>),
     Strays(io::Result<Vec<(usize, storage::StrayLog)>>),
     Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
     Validate(Box<BatchValidation>),
@@ -171,6 +173,7 @@ impl Job {
             Job::Patch(patch) => Some(patch.path()),
             Job::Rebuild(work) => Some(work.path()),
             Job::ReadForRepair(read) => Some(read.path()),
+            Job::QuarantineMoved(log) => Some(&log.dir),
             Job::ListStrays(_, dirs) => dirs.first().map(|dir| dir.as_path()),
             Job::Replay(replay) => Some(replay.path()),
             _ => None,
@@ -213,6 +216,10 @@ impl Job {
             Job::Rebuild(mut work) => {
                 let step = work.run();
                 Output::Rebuild(work, step)
+            }
+            Job::QuarantineMoved(log) => {
+                let result = log.quarantine_tail();
+                Output::QuarantineMoved(log, result)
             }
             Job::ListStrays(disk, dirs) => Output::Strays(storage::StrayLog::list_adoptable(&disk, &dirs)),
             Job::ReadForRepair(read) => Output::ReadForRepair(read.run().map(Box::new)),

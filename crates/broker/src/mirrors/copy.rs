@@ -562,7 +562,7 @@ impl PartitionCopy {
                 log.end_offset() <= to && log.epochs().latest().is_none_or(|last| last.start_offset < to)
             }
             Truncation::StartOver(start) => log.end_offset() >= start.offset,
-            Truncation::SkipToRemoteEnd(_) | Truncation::Retire(_) => unreachable!("a copy asks for neither"),
+            Truncation::SkipToRemoteEnd(_) => unreachable!("a copy does not ask for it"),
         };
         if is_done {
             self.is_suspect = false;

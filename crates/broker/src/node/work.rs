@@ -76,6 +76,7 @@ impl Tasks {
                     replicas::Task::Flush(_)
                         | replicas::Task::Patch
                         | replicas::Task::Truncate(_)
+                        | replicas::Task::QuarantineMoved { .. }
                         | replicas::Task::Rebuild(_)
                         | replicas::Task::Replay(_)
                 ) | Task::Backlog

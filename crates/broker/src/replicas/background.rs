@@ -114,6 +114,7 @@ impl Replicas {
             self.handle_failures(failures, world);
             self.reads.count_indexes(&self.table);
             self.reopen_replicas(world);
+            self.dirs.poll_moved_logs(&mut self.outcomes, world.now);
         }
         if self.upkeep.is_retention_due(world.now) {
             self.upkeep.rollback().report_held_retention(world);

@@ -59,7 +59,7 @@ use lifecycle::assignments::Assignments;
 use lifecycle::future_replicas::FutureReplicas;
 use lifecycle::new_replicas::NewReplicas;
 use lifecycle::unclaimed::{UnclaimedLog, UnclaimedLogs};
-use lifecycle::{closing, lifecycle_context};
+use lifecycle::{closing, lifecycle_context, removal};
 use pacing::Pacer;
 use purgatory::Purgatory;
 use repair::{Repair, repair_context};
@@ -97,6 +97,11 @@ pub(crate) enum Task {
     /// A client waits for a page of a quarantine entry.
     ReadQuarantine(ReplyTo),
     Truncate(PartitionKey),
+    /// The moved log in this directory is deleted afterwards, with this delay.
+    QuarantineMoved {
+        dir: usize,
+        delay_ms: i64,
+    },
     Clean(CleanId),
     CreateLogs,
     Scrub(ScrubStep),
@@ -373,6 +378,20 @@ impl Replicas {
                 self.outcomes.push(Outcome::QuarantineRead(reply, result))
             }
             (Task::Truncate(key), Output::Truncate(work)) => self.on_truncated(key, *work, world),
+            (Task::QuarantineMoved { dir, delay_ms }, Output::QuarantineMoved(log, result)) => {
+                removal::on_tail_quarantined(
+                    log,
+                    result,
+                    dir,
+                    delay_ms,
+                    &mut self.new,
+                    &mut lifecycle_context!(self),
+                    world,
+                );
+                if self.service.is_published() {
+                    self.dirs.poll_moved_logs(&mut self.outcomes, world.now);
+                }
+            }
             (Task::Clean(id), Output::Clean(work, result)) => self.on_cleaner_step(id, work, result, world),
             (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
             (Task::Scrub(step), Output::Scrub(results)) => {

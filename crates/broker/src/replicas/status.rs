@@ -144,7 +144,7 @@ impl Replicas {
     }
 
     pub fn is_filling_quarantine(&self) -> bool {
-        self.table.is_retiring()
+        self.dirs.moved_logs().is_busy()
     }
 
     pub fn quarantine_lacks_directory(&self, config: &metadata::config::NodeConfig) -> bool {

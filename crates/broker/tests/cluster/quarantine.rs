@@ -128,7 +128,7 @@ fn a_removed_leader_keeps_the_acknowledged_records_that_only_it_has() {
 }
 
 #[test]
-fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_log() {
+fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_records() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let settings = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
@@ -145,14 +145,11 @@ fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_log() {
     cluster.reassign(follower, vec![follower]);
     cluster.resume(leader);
     cluster.run(5_000);
-    let names = cluster.members[&leader].disk.read_dir(Path::new("/data")).expect("a directory");
-    assert!(format!("{names:?}").contains("-stray"), "{names:?}");
-    let events = cluster.node(leader).expect("it runs").recording().events;
-    assert!(events.iter().any(|event| matches!(event.kind, chronicle::EventKind::OldLogKept { .. })));
+    assert_eq!(cluster.leftovers(leader), (vec![], vec![(Reason::LostByLeader, 0, 0)]));
 }
 
 #[test]
-fn a_replica_that_truncates_during_an_unclean_election_keeps_its_log() {
+fn a_replica_that_truncates_during_an_unclean_election_keeps_its_records() {
     let mut cluster = Cluster::new(5);
     cluster.run_until_ready();
     let settings = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
@@ -181,8 +178,8 @@ fn a_replica_that_truncates_during_an_unclean_election_keeps_its_log() {
     cluster.run(500);
     cluster.release_disks();
     cluster.run(5_000);
-    let names = cluster.members[&first].disk.read_dir(Path::new("/data")).expect("a directory");
-    assert!(format!("{names:?}").contains("-stray"), "{names:?}");
+    let entries = vec![(Reason::Diverged, 1, 1), (Reason::LostByLeader, 0, 0)];
+    assert_eq!(cluster.leftovers(first), (vec![], entries));
 }
 
 #[test]

@@ -490,7 +490,7 @@ fn a_share_group_finds_its_start_among_the_remote_records_and_gets_them() {
 }
 
 #[test]
-fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost_or_out_of_reach() {
+fn a_reassignment_keeps_the_records_of_a_replica_whose_remote_copy_is_lost_or_out_of_reach() {
     reassign_last_copy(|cluster| cluster.store.set_fault(FaultMode::Full));
     reassign_last_copy(|cluster| cluster.store.set_fault(FaultMode::Unavailable));
     reassign_last_copy(|cluster| cluster.is_store_hung = true);
@@ -512,8 +512,11 @@ fn reassign_last_copy(fault: fn(&mut Cluster)) {
     cluster.run(10_000);
     cluster.reassign(leader, vec![leader]);
     cluster.run(5_000);
-    let is_kept = |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000012.log");
-    assert!(cluster.members[&follower].disk.paths().iter().any(is_kept));
+    let (strays, entries) = cluster.leftovers(follower);
+    assert!(
+        strays.is_empty() && entries.contains(&(storage::quarantine::Reason::ExpiredByLeader, 12, 15)),
+        "{entries:?}"
+    );
 }
 
 #[test]

@@ -7,9 +7,12 @@ use protocol::messages::delete_topics_response::DeletableTopicResult;
 use protocol::messages::*;
 use protocol::wire::Uuid;
 
+use super::activation::config_record;
 use super::{
     ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, outcome, own, refused,
 };
+use crate::ConfigResource;
+use crate::deleted_topics::facts_of_deletions;
 
 pub(super) const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 /// A partition's directory name is the topic name, `-` and the partition number, and must fit in 255 bytes.
@@ -96,25 +99,29 @@ impl Controller {
         }
         let (topics, refusals) = self.resolve_topics(requested);
         responses.extend(refusals);
-        let mut records: Vec<Record> = Vec::new();
+        let mut deleted = Vec::new();
         for (id, name) in topics {
-            let result = if records.len() >= RECORDS_MAX_PER_OPERATION {
+            let result = if deleted.len() >= RECORDS_MAX_PER_OPERATION {
                 Err(ApiError::new(ErrorCode::PolicyViolation, "the request deletes too many topics at once"))
             } else {
                 let partitions = self.image.topics.get(&id).map_or(0, |topic| topic.partitions.len());
-                quota.take(partitions).map(|()| {
-                    let record = RemoveTopicRecord { topic_id: id, ..Default::default() };
-                    records.push(MetadataRecord::RemoveTopic(record));
-                })
+                quota.take(partitions).map(|()| deleted.push(id))
             };
             responses.push(topic_result(Some(&name), id, result));
         }
-        let records = self.emit(records);
+        let records = self.emit(self.deletion_records(&deleted));
         let throttle_time_ms = quota.throttle_ms();
         ControllerResult {
             records,
             response: DeleteTopicsResponse { throttle_time_ms, responses, ..Default::default() },
         }
+    }
+
+    fn deletion_records(&self, topics: &[Uuid]) -> Vec<Record> {
+        let remove = |id: &Uuid| MetadataRecord::RemoveTopic(RemoveTopicRecord { topic_id: *id, ..Default::default() });
+        let (resource, facts) = (ConfigResource::cluster_facts(), facts_of_deletions(&self.image, topics));
+        let facts = facts.iter().map(|(key, value)| config_record(&resource, key, value.as_deref()));
+        topics.iter().map(remove).chain(facts).collect()
     }
 
     /// Resolves the requested topics, and returns errors for the unknown ones. A topic that is requested both by name

@@ -12,6 +12,7 @@
 
 mod head;
 mod leftovers;
+mod moved;
 mod patch;
 mod side_files;
 mod tail;
@@ -31,6 +32,7 @@ use crate::segment::{CLEANED, DELETED, FILE_SUFFIXES, REBUILT, REBUILT_SUFFIXES,
 
 pub use head::{add_segment, quarantine_segments};
 pub(crate) use leftovers::finish_interrupted_work;
+pub use moved::{MovedLog, UnconfirmedTail};
 pub use patch::{Patch, PatchResult, StoredTimes};
 pub(crate) use patch::{restore_base_offset, rewrite_lost_pages};
 pub use side_files::SideFiles;
@@ -166,7 +168,7 @@ pub fn delete_log(disk: &dyn Disk, dir: &Path, reason: Deletion, unique: Uuid) -
     Ok(PendingDeletion { path: retire(disk, dir, "delete", unique)?, is_dir: true })
 }
 
-/// Renames a partition's directory to `-stray` in the background, and returns its new path. Only an operator deletes it.
+/// Renames a partition's directory to `-stray` in the background, and returns its new path.
 pub fn set_aside(disk: &dyn Disk, dir: &Path, unique: Uuid) -> io::Result<PathBuf> {
     retire(disk, dir, "stray", unique)
 }

@@ -271,7 +271,7 @@ impl Log {
     }
 }
 
-pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Uuid>> {
+pub fn read_topic_id(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Uuid>> {
     let bytes = match disk.read_head(&dir.join(PARTITION_METADATA), PARTITION_METADATA_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read?,

@@ -3,6 +3,7 @@
 //! Everything else refers to a directory by its index in [`LogDirs`].
 
 mod disk_space;
+mod moved_logs;
 mod reports;
 mod write_queue;
 
@@ -24,6 +25,8 @@ use super::{Outcome, Replica};
 use crate::effect::WriteId;
 use crate::memory::MemoryBudget;
 use disk_space::DiskSpace;
+use moved_logs::MovedLogs;
+pub(super) use moved_logs::WaitingLog;
 use write_queue::DirectoryQueue;
 
 /// A broker writes this file to compare its disks with a peer's. Nothing reads it.
@@ -51,7 +54,7 @@ pub(crate) struct OfflineLog {
     /// Index into the node's log directories.
     pub dir: usize,
     pub path: PathBuf,
-    /// It is known only if the log was open before.
+    /// It is `None` if `partition.metadata` does not name one.
     pub topic_id: Option<Uuid>,
     pub is_future: bool,
     /// The checkpoints keep these two for the next start.
@@ -80,6 +83,7 @@ pub(crate) struct LogDirs {
     unclosed: BTreeSet<usize>,
     /// The directories of deleted logs, and when to remove them.
     pending_deletions: Vec<(i64, PendingDeletion)>,
+    moved_logs: MovedLogs,
 }
 
 impl LogDirs {
@@ -97,6 +101,7 @@ impl LogDirs {
             offline_logs: BTreeMap::new(),
             unclosed: BTreeSet::new(),
             pending_deletions: Vec::new(),
+            moved_logs: MovedLogs::default(),
         }
     }
 
@@ -146,6 +151,7 @@ impl LogDirs {
     /// Takes a directory offline. Nothing in it is deleted afterwards.
     pub fn set_failed(&mut self, index: usize) {
         self.failed.insert(index);
+        self.moved_logs.drop_dir(index);
         self.pending_deletions.retain(|(_, pending)| !pending.path().starts_with(&self.dirs[index].path));
     }
 
@@ -175,8 +181,11 @@ impl LogDirs {
         self.offline_logs.insert(name, log);
     }
 
-    pub fn take_offline_logs(&mut self, is_wanted: impl Fn(&LogName) -> bool) -> Vec<(LogName, OfflineLog)> {
-        self.offline_logs.extract_if(.., |name, _| is_wanted(name)).collect()
+    pub fn take_offline_logs(
+        &mut self,
+        is_wanted: impl Fn(&LogName, &OfflineLog) -> bool,
+    ) -> Vec<(LogName, OfflineLog)> {
+        self.offline_logs.extract_if(.., |name, log| is_wanted(name, log)).collect()
     }
 
     // Writes.
@@ -318,6 +327,18 @@ impl LogDirs {
     pub fn delete_log(&mut self, path: &Path, reason: Deletion, id: Uuid, due_ms: i64) -> io::Result<()> {
         self.pending_deletions.push((due_ms, disposal::delete_log(&*self.disk, path, reason, id)?));
         Ok(())
+    }
+
+    pub(in crate::replicas) fn moved_logs(&self) -> &MovedLogs {
+        &self.moved_logs
+    }
+
+    pub(in crate::replicas) fn moved_logs_mut(&mut self) -> &mut MovedLogs {
+        &mut self.moved_logs
+    }
+
+    pub fn poll_moved_logs(&mut self, outcomes: &mut Vec<Outcome>, now: Now) {
+        self.moved_logs.poll(outcomes, now);
     }
 
     pub fn schedule_deletion(&mut self, deletion: PendingDeletion, due_ms: i64) {

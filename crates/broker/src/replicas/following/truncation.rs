@@ -72,7 +72,6 @@ pub(in crate::replicas) fn finish(
     let (from, to) = (before.end, replica.partition.log().end_offset());
     let has_moved = to != from || replica.partition.log().latest_epoch() != before.epoch;
     replica.partition.on_truncated(reason == Some(Reason::LostByLeader) && to < from);
-    replica.partition.may_have_last_copy |= matches!(before.truncation, Truncation::Retire(offset) if to > offset);
     let is_repeated = replica.note_truncation(from, to);
     let follows_leader = matches!(before.truncation, Truncation::To(..) | Truncation::StartOver(_));
     if to != from && reason != Some(Reason::Damaged) && follows_leader {

@@ -6,13 +6,14 @@ use metadata::config::{NodeConfig, TopicConfig};
 use metadata::mirror::{Mirrors, TopicState};
 use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::{UnknownTags, Uuid};
-use protocol::{NodeId, Offset, PartitionKey};
+use protocol::{Offset, PartitionKey};
 use replication::{Access, Partition, PartitionState, Settings};
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, RemoteState, StorageError, StrayKind, Truncation, TruncationWork};
 
 use super::new_replicas::Placement;
+use super::removal::Proofs;
 use super::{found_logs, lifecycle_context, offline_logs, removal};
 use crate::gateway::ReplyTo;
 use crate::replicas::following::truncation::{self, TruncationResult};
@@ -58,7 +59,7 @@ impl Replicas {
                 continue;
             }
             if !state.replicas.contains(&world.config.node_id) {
-                self.retire_replica(key, &state.replicas, world);
+                self.remove_replica(key, Some(state), world);
             } else if let Err(error) = self.apply_partition(key, &topic.name, state, world) {
                 // A replica without a log is offline, whatever the error. One with a log fails with its directory.
                 if !self.table.contains(key) {
@@ -92,16 +93,11 @@ impl Replicas {
             gone.extend(self.table.keys().filter(|key| world.image.partition(key.topic_id, key.partition).is_none()));
         }
         for key in gone {
-            self.remove_replica(key, Deletion::TopicDeleted, world);
+            self.remove_replica(key, None, world);
         }
-        // The first delta also contains old deletions.
-        let is_news = self.service.was_published();
-        offline_logs::release_offline_logs(
-            &|name| is_news && delta.topics_deleted.iter().any(|(_, topic)| topic.name == name),
-            &mut self.new,
-            &mut lifecycle_context!(self),
-            world,
-        );
+        let proofs = Proofs::new(delta, self.service, self.upkeep.rollback(), world);
+        offline_logs::release_offline_logs(&proofs, &mut self.new, &mut lifecycle_context!(self), world);
+        removal::remove_found_logs(&proofs, &mut self.unclaimed, &mut self.new, &mut lifecycle_context!(self), world);
         self.new.forget();
         let changed = self.changed_partitions(delta, world);
         // Under an outdated `min.insync.replicas`, a smaller ISR would let the high watermark pass the members of the ELR.
@@ -111,12 +107,6 @@ impl Replicas {
                 let Some(partition) = self.table.partition_mut(*key) else { continue };
                 let minimum = self.new.config_of(&partition.topic, key.partition, world).0.min_insync_replicas;
                 partition.raise_min_isr(minimum, world.image.spares_small_partitions(&partition.topic));
-            }
-        }
-        // A snapshot does not tell which elections it includes.
-        for key in changed.iter().filter(|key| delta.everything || delta.doubtful_elections.contains(key)) {
-            if let Some(state) = world.image.partition(key.topic_id, key.partition) {
-                self.table.on_doubtful_election(*key, state.leader_epoch);
             }
         }
         self.apply_partitions(changed, world);
@@ -273,33 +263,24 @@ impl Replicas {
         }
     }
 
-    // DIFFERS: A Kafka broker deletes a reassigned log with the records that no other replica has. Here `acks=1` records go to the
-    // quarantine first, and a log becomes a stray if it has missed an unclean election.
-    fn retire_replica(&mut self, key: PartitionKey, remaining: &[NodeId], world: &World<'_>) {
-        if let Some(offset) = self.table.partition_mut(key).and_then(|partition| partition.retire(remaining)) {
-            self.truncate(key, Truncation::Retire(offset), world);
-            // A log that is being patched was not truncated.
-            let Some(partition) = self.table.partition_mut(key) else { return };
-            partition.may_have_last_copy |= partition.log().end_offset() > offset;
-        }
-        self.remove_replica(key, Deletion::Reassigned, world);
-    }
-
-    fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
+    /// `state` is the partition after its move, or `None` if its topic was deleted.
+    fn remove_replica(&mut self, key: PartitionKey, state: Option<&image::Partition>, world: &World<'_>) {
         let Some(replica) = self.detach_replica(key) else {
             // A replica that a worker has is removed when it returns.
             return self.table.clear_restrictions(key);
         };
+        let reason = if state.is_some() { Deletion::Reassigned } else { Deletion::TopicDeleted };
         let delay_ms = replica.topic_config().file_delete_delay_ms;
         tracing::info!(topic = %replica.partition.topic, partition = key.partition, ?reason, "replica is removed");
         if let Some(future) = replica.future {
             self.delete_log(future.log, reason, delay_ms, world);
         }
-        if reason == Deletion::Reassigned && replica.partition.may_have_last_copy {
-            let (log, why) = (replica.partition.into_log(), "it may have the only intact copy of some records");
-            return removal::set_log_aside(log, StrayKind::Outdated, why, &mut self.new, &mut lifecycle_context!(self));
+        let tail = state.and_then(|state| replica.partition.unconfirmed_tail(&state.replicas, state.doubtful_epoch));
+        let log = replica.partition.into_log();
+        match tail {
+            Some(tail) => removal::retire_log(log, tail, delay_ms, &mut lifecycle_context!(self), world),
+            None => self.delete_log(log, reason, delay_ms, world),
         }
-        self.delete_log(replica.partition.into_log(), reason, delay_ms, world);
     }
 
     /// Stops serving the replica and leaves its log on disk.
@@ -525,7 +506,7 @@ impl Replicas {
             return;
         }
         if world.image.partition(key.topic_id, key.partition).is_none() {
-            self.remove_replica(key, Deletion::TopicDeleted, world);
+            self.remove_replica(key, None, world);
         }
         self.configure_replicas([key], world);
         self.apply_partitions(world.image.partition_key(&name.0, name.1), world);

@@ -181,7 +181,7 @@ impl UnclaimedLogs {
             }
             removal::set_log_aside(
                 other.log,
-                cx.upkeep.rollback().stray_kind(false),
+                cx.upkeep.rollback().stray_kind(),
                 "its partition.metadata names another topic id",
                 new_replicas,
                 cx,
@@ -225,8 +225,8 @@ impl UnclaimedLogs {
         Ok((log, copy))
     }
 
-    /// Renames logs that the caught-up image does not assign to this broker. Like Kafka, it keeps them on disk, because
-    /// the metadata may be wrong. Logs with the name of an offline replica stay untouched.
+    /// Renames the logs that the caught-up image neither assigns to this broker nor explains. Like Kafka, it keeps them on disk,
+    /// because the metadata may be wrong. Logs with the name of an offline replica stay untouched.
     pub fn set_strays_aside(
         &mut self,
         new_replicas: &mut NewReplicas,
@@ -240,13 +240,12 @@ impl UnclaimedLogs {
                 originals.filter_map(|found| Some((found.log.topic_id()?, found.log.end_offset()))).collect();
             for unclaimed in found {
                 let key = world.image.partition_key(&topic, partition);
-                let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.topic_id));
                 let log = &unclaimed.log;
                 let covers = |(id, end): &(Uuid, Offset)| {
                     log.topic_id() == Some(*id) && (log.end_offset() <= *end || !is_intact(log))
                 };
                 let is_copy = unclaimed.is_future && originals.iter().any(covers);
-                let kind = if is_copy { StrayKind::Outdated } else { cx.upkeep.rollback().stray_kind(has_moved) };
+                let kind = if is_copy { StrayKind::Outdated } else { cx.upkeep.rollback().stray_kind() };
                 match key.is_some_and(|key| cx.table.is_offline(key)) {
                     true => self.add((topic.clone(), partition), unclaimed),
                     false => removal::set_log_aside(
@@ -294,7 +293,7 @@ impl UnclaimedLogs {
                 return Err(error);
             }
             Err(error) => {
-                let (topic_id, retry_ms) = (None, None);
+                let (topic_id, retry_ms) = (storage::read_topic_id(&**dirs.disk(), &path).ok().flatten(), None);
                 let log = OfflineLog { dir: index, path, topic_id, is_future, log_start, recovery_point, retry_ms };
                 self.on_records_lost(index, id.clone(), dirs);
                 offline_logs::add_offline_log(id, log, &error, dirs, outcomes);

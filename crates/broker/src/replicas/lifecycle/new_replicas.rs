@@ -35,6 +35,8 @@ pub(in crate::replicas) struct NewReplicas {
     strays: BTreeMap<PartitionKey, StrayLog>,
     /// The strays that have no topic id, by topic and partition.
     strays_without_id: BTreeMap<LogName, PathBuf>,
+    /// The outdated strays, until the metadata prove what has happened to their partitions.
+    outdated: Vec<StrayLog>,
     /// These include the strays that no adoption would open.
     strays_with_records: BTreeSet<PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
@@ -85,14 +87,31 @@ impl NewReplicas {
         self.strays_with_records.extend((stray.bytes > 0).then(|| stray.path.clone()));
         if stray.topic_id == Uuid::ZERO {
             self.strays_without_id.extend((stray.bytes > 0).then_some(((stray.topic, stray.partition), stray.path)));
+        } else if stray.kind == StrayKind::Outdated {
+            self.outdated.push(stray);
         } else if stray.replaces(self.strays.get(&key), disk) {
             self.strays.insert(key, stray);
         }
     }
 
+    /// Forgets and returns the outdated strays for which `judge` has a verdict.
+    pub fn take_outdated<T>(&mut self, judge: impl Fn(&StrayLog) -> Option<T>) -> Vec<(StrayLog, T)> {
+        let mut judged = Vec::new();
+        for stray in std::mem::take(&mut self.outdated) {
+            let Some(verdict) = judge(&stray) else {
+                self.outdated.push(stray);
+                continue;
+            };
+            self.strays_with_records.remove(&stray.path);
+            judged.push((stray, verdict));
+        }
+        judged
+    }
+
     /// An operator may have changed the directories since the start, and adopts what this list shows.
     pub fn on_strays_listed(&mut self, best: impl Iterator<Item = StrayLog>) {
         let (without_id, known): (Vec<_>, Vec<_>) = best.partition(|stray| stray.topic_id == Uuid::ZERO);
+        self.outdated.retain(|outdated| known.iter().all(|stray| stray.path != outdated.path));
         self.strays.extend(known.into_iter().map(|stray| (PartitionKey::new(stray.topic_id, stray.partition), stray)));
         self.strays_without_id =
             without_id.into_iter().map(|stray| ((stray.topic, stray.partition), stray.path)).collect();

@@ -9,16 +9,18 @@ use std::fmt;
 use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
 use protocol::wire::Uuid;
-use protocol::{Offset, PartitionKey};
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use storage::disposal::Deletion;
 use storage::free_space::was_caused_by_full_disk;
+use storage::quarantine::Reason;
 use storage::{Evidence, Log, NewLog, OpenOptions, StorageError, StrayLog};
 
 use super::new_replicas::NewReplicas;
+use super::removal::{Fate, Proofs};
 use super::{LifecycleContext, removal};
 use crate::replicas::dirs::{LogName, OfflineLog};
 use crate::replicas::table::availability::{can_report_lost, is_served_elsewhere};
-use crate::replicas::{LogDirs, Outcome, ReplicaTable, ServiceState, UnclaimedLog, UnclaimedLogs, World, random_uuid};
+use crate::replicas::{LogDirs, Outcome, ReplicaTable, ServiceState, UnclaimedLog, UnclaimedLogs, World};
 use crate::settings;
 
 const REMEDY: &str = "Fix the file and restart this node. If `zwirn why` shows another replica in sync and undamaged, you can move the partition's directory away instead";
@@ -105,7 +107,7 @@ pub(in crate::replicas) fn on_reopened(
         }
         Ok(mut log) => {
             tracing::info!(topic = name.0, partition = name.1, "the disk has space, and the replica is online again");
-            cx.dirs.take_offline_logs(|other| other == name);
+            cx.dirs.take_offline_logs(|other, _| other == name);
             cx.ledger.on_quarantined(log.take_quarantined(), cx.dirs, cx.outcomes, world);
             cx.upkeep.hurry_checkpoints(world.now);
             let found = UnclaimedLog { log, dir, high_watermark: Offset::ZERO, is_future: false, was_closed: false };
@@ -187,30 +189,36 @@ fn doubt_about_absence(
 
 /// Frees the names of offline logs that the metadata no longer assigns to this broker.
 pub(in crate::replicas) fn release_offline_logs(
-    is_deleted: &dyn Fn(&str) -> bool,
+    proofs: &Proofs<'_>,
     new_replicas: &mut NewReplicas,
     cx: &mut LifecycleContext<'_>,
     world: &World<'_>,
 ) {
-    let is_released = |(topic, partition): &LogName| {
+    let fate =
+        |partition, log: &OfflineLog| proofs.fate(PartitionKey::new(log.topic_id?, partition), LeaderEpoch::NONE);
+    let is_released = |(topic, partition): &LogName, log: &OfflineLog| {
         let state = world
             .image
             .partition_key(topic, *partition)
             .and_then(|key| world.image.partition(key.topic_id, key.partition));
-        is_deleted(topic) || state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
+        proofs.frees_name(topic)
+            || matches!(fate(*partition, log), Some(Fate::Deleted))
+            || state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
     };
-    for ((topic, partition), log) in cx.dirs.take_offline_logs(is_released) {
-        if log.topic_id.is_some_and(|id| !world.image.topics.contains_key(&id)) {
-            let id = random_uuid(cx.rng);
-            let _ = cx.dirs.delete_log(&log.path, Deletion::TopicDeleted, id, world.now.mono_ms);
-        } else {
-            let kind = cx.upkeep.rollback().stray_kind(world.image.partition_key(&topic, partition).is_some());
-            cx.ledger.add_stray_topic(log.topic_id.unwrap_or(Uuid::ZERO));
-            StrayLog::save_start(cx.dirs.disk(), &log.path, log.log_start);
-            let reason = "the log was offline and is no longer assigned to this broker";
-            removal::set_dir_aside(&log.path, kind, reason, cx)
-                .into_iter()
-                .for_each(|path| new_replicas.note_unreadable_stray(path));
+    for ((_, partition), log) in cx.dirs.take_offline_logs(is_released) {
+        match (fate(partition, &log), log.topic_id) {
+            (Some(Fate::Deleted), _) => removal::delete_dir(&log.path, Deletion::TopicDeleted, 0, cx, world),
+            (Some(Fate::Moved(_)), Some(id)) => {
+                removal::retire_dir(&log.path, id, (Offset::ZERO, Reason::Damaged), 0, cx, world)
+            }
+            _ => {
+                cx.ledger.add_stray_topic(log.topic_id.unwrap_or(Uuid::ZERO));
+                StrayLog::save_start(cx.dirs.disk(), &log.path, log.log_start);
+                let reason = "the log was offline and is no longer assigned to this broker";
+                removal::set_dir_aside(&log.path, cx.upkeep.rollback().stray_kind(), reason, cx)
+                    .into_iter()
+                    .for_each(|path| new_replicas.note_unreadable_stray(path));
+            }
         }
     }
 }

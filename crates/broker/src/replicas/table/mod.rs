@@ -152,30 +152,14 @@ impl ReplicaTable {
         self.lent.contains_key(&key)
     }
 
-    /// Finds a lent replica too. The caller must not use its log.
-    fn open_or_lent(&mut self, key: PartitionKey) -> Option<&mut Replica> {
-        let replica = self.open.get_mut(&key).or_else(|| self.lent.get_mut(&key).map(|(replica, _)| replica));
-        replica.map(|replica| replica.get_mut())
-    }
-
+    /// Finds a lent replica too.
     pub fn incarnation(&mut self, key: PartitionKey) -> Option<Incarnation> {
-        self.open_or_lent(key).map(|replica| replica.incarnation)
-    }
-
-    /// The leader of this epoch may lack committed records. Only one delta says so, so a lent replica cannot learn it later.
-    pub fn on_doubtful_election(&mut self, key: PartitionKey, epoch: LeaderEpoch) {
-        if let Some(Replica { partition, .. }) = self.open_or_lent(key) {
-            partition.may_be_ahead_of_leader |= epoch > partition.leader_epoch();
-        }
+        let replica = self.open.get_mut(&key).or_else(|| self.lent.get_mut(&key).map(|(replica, _)| replica));
+        replica.map(|replica| replica.get_mut().incarnation)
     }
 
     pub fn lent(&self) -> impl Iterator<Item = (&PartitionKey, ReadGuard<'_, Replica>)> {
         self.lent.iter().map(|(key, (replica, _))| (key, replica.read()))
-    }
-
-    /// Whether a worker is moving the end of a reassigned log to the quarantine.
-    pub fn is_retiring(&self) -> bool {
-        self.lent.values().any(|(_, pending)| matches!(pending.truncation, Truncation::Retire(_)))
     }
 
     pub fn pending_truncation(&mut self, key: PartitionKey) -> Option<&mut PendingTruncation> {

@@ -115,13 +115,14 @@ impl RollbackGuard {
         self.is_restoring || self.held.contains_key(&topic) || self.missing.contains_key(&topic)
     }
 
-    /// The kind of a log that the metadata does not assign to this broker. `has_moved` is set if it has the log's partition.
-    pub fn stray_kind(&self, has_moved: bool) -> storage::StrayKind {
-        match has_moved {
-            _ if self.has_lost_metadata || self.is_restoring => storage::StrayKind::Orphaned,
-            true => storage::StrayKind::Outdated,
-            false => storage::StrayKind::Other,
-        }
+    /// Whether the metadata continue those under which the logs were written. Other metadata prove nothing about a log.
+    pub fn trusts_metadata(&self) -> bool {
+        !self.has_lost_metadata && !self.is_restoring
+    }
+
+    /// The kind of a log that the metadata do not explain.
+    pub fn stray_kind(&self) -> storage::StrayKind {
+        if self.trusts_metadata() { storage::StrayKind::Other } else { storage::StrayKind::Orphaned }
     }
 
     /// Tells a follower of the topic's pause, if it has one.

@@ -380,17 +380,21 @@ impl Cluster {
 
     /// Compares a replica's directory with the metadata.
     pub fn compare(&self, topic: &str, partition: i32, node: NodeId, id: Option<Uuid>, dir: &str, report: &mut Report) {
+        const UNKNOWN_LOG: &str = "the start renames it to -stray, unless the metadata show the topic's deletion";
         if !self.is_whole || !self.has_log {
             return;
         }
         let Some(known) = self.image.topic(topic) else {
-            return report.note(dir, "its topic is not in the metadata: the start renames it to -stray");
+            return report.note(dir, format!("its topic is not in the metadata: {UNKNOWN_LOG}"));
         };
         let is_here = known.partitions.get(&partition).is_some_and(|p| p.replicas.contains(&node));
         if id.is_some_and(|id| id != known.id) {
-            report.note(dir, "belongs to an earlier topic of that name: the start renames it to -stray");
+            report.note(dir, format!("belongs to an earlier topic of that name: {UNKNOWN_LOG}"));
         } else if !is_here {
-            report.note(dir, "this node is no longer one of its replicas: the start renames it to -stray");
+            report.note(
+                dir,
+                "this node is no longer one of its replicas: the start deletes it if the partition has moved",
+            );
         } else if id.is_none() {
             report.repair(dir, "has no partition.metadata; the start rewrites it");
         }
