@@ -60,9 +60,14 @@ fn computing() -> Vec<Stage> {
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
-            for (workload, seeds) in
-                [("streams", "6"), ("replacement", "8"), ("share", "8"), ("tiered", "5"), ("late-messages", "16")]
-            {
+            for (workload, seeds) in [
+                ("streams", "6"),
+                ("replacement", "8"),
+                ("share", "8"),
+                ("tiered", "5"),
+                ("small-disks", "6"),
+                ("late-messages", "16"),
+            ] {
                 simulate(root, &["--workload", workload, "--seeds", seeds])?;
             }
             FIXED_SEEDS.iter().try_for_each(|seed| simulate(root, &["--seed", seed]))?;

@@ -49,7 +49,7 @@ use crate::mutations::MUTATIONS;
 const USAGE: &str = "\
 usage: simulator --seed N [--print]    runs one seed and prints its digest and violations
        simulator --seeds N [--from M]  runs N seeds and lists those that fail
-                 [--workload NAME]     takes them from the runs of one workload: streams, share, replacement, tiered or late-messages
+                 [--workload NAME]     takes them from the runs of one workload: streams, share, replacement, tiered, small-disks or late-messages
        simulator --mutation NAME       enables a deliberate bug and expects its checker to report it (with --seed N: in that run)
        simulator --mutations           does that for every mutation
        simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
@@ -141,10 +141,11 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "share" => share::SEEDS.start,
                     "replacement" => replacement::SEEDS.start,
                     "tiered" => tiered::SEEDS.start,
+                    "small-disks" => tiered::SMALL_DISK_SEEDS.start,
                     "late-messages" => late_messages::SEEDS.start,
                     other => {
                         return Err(format!(
-                            "unknown workload {other}; the workloads are streams, share, replacement, tiered and late-messages"
+                            "unknown workload {other}; the workloads are streams, share, replacement, tiered, small-disks and late-messages"
                         ));
                     }
                 });

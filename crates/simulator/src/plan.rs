@@ -71,7 +71,8 @@ impl Plan {
         if let Some(scenario) = Scenario::of(seed) {
             let plan = Plan { seed, ..Plan::of(17) };
             // An unclean election needs empty disks, which no run with reassignments has.
-            let reassignments = scenario.removal != Removal::UncleanElection && plan.choice(20, 3) == 0;
+            let reassignments =
+                scenario.has_small_disks || (scenario.removal != Removal::UncleanElection && plan.choice(20, 3) == 0);
             let extra = if plan.choice(21, 3) == 0 { Extra::None } else { Extra::Transactions };
             return Plan { reassignments, extra, has_long_client_timeouts: reassignments, ..plan };
         }

@@ -52,6 +52,8 @@ struct Tree {
     fails_once: bool,
     /// The files below this path may hold this many bytes in total.
     capacity: Option<(PathBuf, u64)>,
+    /// At least this much of the capacity is free, so most writes need not count the files.
+    free_at_least: usize,
     /// The sizes of [`Disk::allocate`]. They count while their files exist.
     allocations: BTreeMap<PathBuf, u64>,
     /// The machine's wall clock.
@@ -191,6 +193,7 @@ impl MemDisk {
             tree.synced_names.insert(path.clone(), file.clone());
         }
         tree.files.insert(path, file);
+        tree.free_at_least = 0;
     }
 
     /// Flips bits of one byte of a file, in the page cache and on the disk. Open handles see the change.
@@ -233,6 +236,7 @@ impl MemDisk {
             }
         }
         tree.moves.clear();
+        tree.free_at_least = 0;
         tree.files = tree.synced_names.clone();
         for file in tree.files.values() {
             file.lock().expect("not poisoned").lose_power(rng);
@@ -303,7 +307,8 @@ impl MemDisk {
         let allocated = std::mem::take(&mut self.tree().allocations);
         allocated.keys().for_each(|file| _ = self.tree().files.remove(file));
         let used = self.used(&path);
-        self.tree().capacity = Some((path, used + bytes));
+        let mut tree = self.tree();
+        (tree.capacity, tree.free_at_least) = (Some((path, used + bytes)), 0);
     }
 
     pub fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -359,8 +364,11 @@ impl MemDisk {
     fn used(&self, below: &Path) -> u64 {
         let tree = self.tree();
         let files = tree.files.iter().filter(|(path, _)| is_within(path, below));
-        let allocated = |path| tree.allocations.get(path).copied().unwrap_or(0);
-        files.map(|(path, c)| c.lock().expect("not poisoned").data.len() as u64 + allocated(path)).sum()
+        let allocated = tree.allocations.iter().filter(|(path, _)| tree.files.contains_key(*path));
+        files
+            .map(|(_, c)| c.lock().expect("not poisoned").data.len() as u64)
+            .chain(allocated.map(|(_, len)| *len))
+            .sum()
     }
 
     fn check(&self, path: &Path, op: Op) -> io::Result<()> {
@@ -387,7 +395,12 @@ impl MemDisk {
     fn bytes_that_fit(&self, path: &Path, more: usize) -> usize {
         let capacity = self.tree().capacity.clone();
         let Some((below, capacity)) = capacity.filter(|(below, _)| path.starts_with(below)) else { return more };
-        more.min(usize::try_from(capacity.saturating_sub(self.used(&below))).unwrap_or(usize::MAX))
+        let mut free = self.tree().free_at_least;
+        if free < more {
+            free = usize::try_from(capacity.saturating_sub(self.used(&below))).unwrap_or(usize::MAX);
+        }
+        self.tree().free_at_least = free.saturating_sub(more);
+        more.min(free)
     }
 }
 
@@ -524,7 +537,9 @@ impl Disk for MemDisk {
         // A disk without a limit does not count its bytes.
         if self.tree().capacity.as_ref().is_some_and(|(below, _)| path.starts_with(below)) {
             self.open(path, OpenMode::Create)?;
-            self.tree().allocations.insert(path.to_owned(), bytes);
+            let mut tree = self.tree();
+            tree.allocations.insert(path.to_owned(), bytes);
+            tree.free_at_least = 0;
         }
         Ok(())
     }

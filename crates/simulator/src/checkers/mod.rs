@@ -18,6 +18,7 @@ pub mod replicas;
 pub mod scrub;
 pub mod share;
 pub mod starvation;
+pub mod strays;
 pub mod transactions;
 mod violations;
 

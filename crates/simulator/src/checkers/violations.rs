@@ -16,6 +16,8 @@ pub enum Checker {
     /// The reaction to a drill's fault is wrong or late.
     Drill,
     Evacuations,
+    /// Writes have not resumed after a remedy for full disks.
+    FullDisks,
     Groups,
     /// An assertion of the product has failed, and the run has ended with a panic.
     Invariant,

@@ -5,6 +5,7 @@ mod clients;
 mod operator;
 mod requests;
 mod rereader;
+mod small_disks;
 
 use std::ops::Range;
 
@@ -26,6 +27,8 @@ use rereader::Rereader;
 
 /// The seeds of these runs.
 pub const SEEDS: Range<u64> = 10_000_000..11_000_000;
+/// These of them have [small disks](small_disks).
+pub const SMALL_DISK_SEEDS: Range<u64> = 10_900_000..SEEDS.end;
 pub const ARCHIVE: &str = "archive";
 pub const TOPICS: [&str; 3] = [TOPIC, LEDGER, ARCHIVE];
 /// The metadata log has a directory of its own, which outlives these.
@@ -53,6 +56,7 @@ pub struct Scenario {
     /// A new follower skips everything that the store has (KIP-1023).
     skips_copied: bool,
     moves_replicas: bool,
+    pub has_small_disks: bool,
 }
 
 impl Scenario {
@@ -61,8 +65,12 @@ impl Scenario {
         let mut rng = fastrand::Rng::with_seed(seed);
         let retentions =
             [Retention::Unlimited, Retention::Ms(rng.i64(4_000..20_000)), Retention::Bytes(rng.u64(8_000..30_000))];
+        let has_small_disks = SMALL_DISK_SEEDS.contains(&seed);
+        // Small disks come with reassignments, which rule out the empty disks of an unclean election.
+        let first = if has_small_disks { DeleteTopic } else { UncleanElection };
         SEEDS.contains(&seed).then(|| Scenario {
-            removal: [UncleanElection, DeleteTopic, DisableTiering, DeleteRecords, Removal::None][seed as usize % 5],
+            has_small_disks,
+            removal: [first, DeleteTopic, DisableTiering, DeleteRecords, Removal::None][seed as usize % 5],
             retention: retentions[rng.usize(..3)],
             segment_bytes: rng.u32(1_000..5_000),
             local_retention_ms: [100, 1_000, 3_000][rng.usize(..3)],
@@ -133,7 +141,13 @@ pub fn add_clients(world: &mut World, plan: &Plan, scenario: Scenario, seed: u64
 
 /// Injects the faults into a cluster that acknowledges records, and checks the outcome.
 pub fn run(world: &mut World, plan: &Plan, scenario: Scenario) {
+    if scenario.has_small_disks {
+        world.hosts.values().for_each(|host| host.disk.limit_free_space("/", small_disks::DISK_BYTES));
+    }
     Operator::new(world, plan, scenario).run();
+    if scenario.has_small_disks {
+        Operator::new(world, plan, scenario).heal_full_disks();
+    }
     if world.checkers.violations.is_empty() {
         simulation::recover(world, 2 * RECOVERY_MS);
     }

@@ -5,7 +5,7 @@ use metadata::image::Partition;
 use remote::mem::FaultMode;
 
 use super::requests::{self, Election};
-use super::{ARCHIVE, HEALTHY_LATENCY_MS, LOG_DIRS, Removal, Scenario, TOPICS, TieredClient, is_tiered};
+use super::{ARCHIVE, HEALTHY_LATENCY_MS, LOG_DIRS, Removal, Scenario, TOPICS, TieredClient, is_tiered, small_disks};
 use crate::checkers::Checker;
 use crate::checkers::history::Retention;
 use crate::client::{ClientRequest, PARTITIONS, Role, TOPIC};
@@ -18,10 +18,10 @@ const FAULTS_MS: i64 = 45_000;
 const STEP_MS: i64 = 100;
 
 pub struct Operator<'a> {
-    world: &'a mut World,
+    pub(super) world: &'a mut World,
     plan: Plan,
     scenario: Scenario,
-    faults: Faults,
+    pub(super) faults: Faults,
 }
 
 impl<'a> Operator<'a> {
@@ -48,6 +48,9 @@ impl<'a> Operator<'a> {
             return self.faults.heal_some(self.world);
         }
         let node = self.world.rng.i32(1..=NODES);
+        if self.scenario.has_small_disks && self.world.rng.u32(0..3) == 0 {
+            small_disks::fill_or_free(self.world, node);
+        }
         let partition = (TOPICS[self.world.rng.usize(..TOPICS.len())], self.world.rng.i32(0..PARTITIONS));
         match self.world.rng.u32(0..16) {
             0..=3 => self.faults.inject(self.world),
@@ -67,7 +70,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    fn store(&mut self) -> &mut RemoteStore {
+    pub(super) fn store(&mut self) -> &mut RemoteStore {
         self.world.store.as_mut().expect("these runs have a store")
     }
 
@@ -77,11 +80,11 @@ impl<'a> Operator<'a> {
         nodes.max_by_key(|node| node.status().metadata_offset).map(|node| node.image())
     }
 
-    fn partition(&self, (topic, number): (&str, i32)) -> Option<Partition> {
+    pub(super) fn partition(&self, (topic, number): (&str, i32)) -> Option<Partition> {
         self.image()?.topic(topic)?.partitions.get(&number).map(|partition| (**partition).clone())
     }
 
-    fn send(&mut self, what: String, request: ClientRequest) {
+    pub(super) fn send(&mut self, what: String, request: ClientRequest) {
         self.world.note(&what);
         let queue = self.world.clients.iter_mut().find_map(|client| match &mut client.role {
             Role::Tiered(client) => match &mut **client {
@@ -98,12 +101,12 @@ impl<'a> Operator<'a> {
             .for_each(|(queue, request)| queue.push_back(request));
     }
 
-    fn wait(&mut self, ms: i64) {
+    pub(super) fn wait(&mut self, ms: i64) {
         self.world.run_until(self.world.now.mono_ms + ms);
     }
 
     /// Repeats `attempt` until it returns true, and returns whether it has.
-    fn try_for(&mut self, ms: i64, mut attempt: impl FnMut(&mut Self) -> bool) -> bool {
+    pub(super) fn try_for(&mut self, ms: i64, mut attempt: impl FnMut(&mut Self) -> bool) -> bool {
         let until_ms = self.world.now.mono_ms + ms;
         while self.world.checkers.violations.is_empty() && self.world.now.mono_ms < until_ms {
             if attempt(self) {
@@ -114,8 +117,13 @@ impl<'a> Operator<'a> {
         false
     }
 
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
+        small_disks::free_all(self.world);
         self.faults.heal(self.world);
+        self.heal_store();
+    }
+
+    pub(super) fn heal_store(&mut self) {
         (self.store().fault, self.store().latency_ms) = (FaultMode::None, HEALTHY_LATENCY_MS);
     }
 
@@ -217,7 +225,7 @@ impl<'a> Operator<'a> {
     }
 
     /// Ends with a topic that exists, and with three replicas for all partitions that had them.
-    fn create_archive(&mut self) {
+    pub(super) fn create_archive(&mut self) {
         let is_settled = |this: &mut Self| {
             let id = this.image().and_then(|image| image.topic(ARCHIVE)).map(|topic| topic.id);
             let all = TOPICS.into_iter().flat_map(|topic| (0..PARTITIONS).map(move |number| (topic, number)));
