@@ -1,4 +1,5 @@
-//! Spreads replicas over the brokers that take replicas: first over racks, then by size.
+//! Spreads replicas over the brokers that take replicas: first over racks, then by size. Large replicas move first, because
+//! that takes fewer moves, and each replica has a least weight, so that empty partitions are spread too.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
