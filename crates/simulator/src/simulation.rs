@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use broker::{Node, PlantedFaults};
 
 use crate::bit_flips;
-use crate::checkers::{Checker, Violations, strays};
+use crate::checkers::{Checker, Violations};
 use crate::client::{Client, PARTITIONS, Role, TOPIC};
 use crate::drills;
 use crate::faults::Faults;
@@ -289,7 +289,7 @@ fn find_unfinished_node(world: &World) -> Option<String> {
     let mut ends = BTreeMap::new();
     for (id, host) in &world.hosts {
         let Some(node) = &host.node else { return Some(format!("node {id} is down")) };
-        if let Some(path) = strays::find_stray(&host.disk) {
+        if let Some(path) = world.checkers.strays.find(&host.disk) {
             return Some(format!("node {id} keeps {path}"));
         }
         let status = node.status();

@@ -39,6 +39,7 @@ pub struct Checkers {
     pub scrub: scrub::Scrub,
     pub share: share::ShareGroup,
     pub starvation: starvation::Starvation,
+    pub strays: strays::Strays,
     pub acls: acls::Acls,
     pub transactions: transactions::Transactions,
     pub violations: Violations,

@@ -123,6 +123,7 @@ pub fn add_clients(world: &mut World, plan: &Plan, scenario: Scenario, seed: u64
     checkers.remote_logs.retention = scenario.retention;
     checkers.remote_logs.has_unclean_elections = scenario.removal == Removal::UncleanElection;
     checkers.replicas.is_tiered = true;
+    checkers.strays.has_copies_of_damaged_logs = scenario.moves_replicas && !plan.reassignments;
     let mut clients = vec![TieredClient::Admin(Default::default())];
     for partition in 0..PARTITIONS {
         let seed = seed + 100 + partition as u64;
