@@ -272,6 +272,8 @@ impl UnclaimedLogs {
         let StoredLog { dir: index, path, is_future, was_closed, recovery_point, log_start, .. } = stored;
         match result {
             Ok(mut log) => {
+                // A start can load a directory twice. A log that lacked space the first time must not be opened once more.
+                dirs.take_offline_logs(|_, offline| offline.path == path && offline.retry_ms.is_some());
                 // A log without a topic id may be an earlier topic's.
                 let is_foreign = log.topic_id().is_none() && log.size_bytes() > 0;
                 if is_foreign || log.has_lost_records() || (was_closed && log.end_offset() < recovery_point) {
