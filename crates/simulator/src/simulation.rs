@@ -289,6 +289,9 @@ fn find_unfinished_node(world: &World) -> Option<String> {
     let mut ends = BTreeMap::new();
     for (id, host) in &world.hosts {
         let Some(node) = &host.node else { return Some(format!("node {id} is down")) };
+        if let Some(path) = world.checkers.strays.find(&host.disk) {
+            return Some(format!("node {id} keeps {path}"));
+        }
         let status = node.status();
         if !status.is_ready() {
             return Some(format!("node {id} is not ready: {:?}", status.broker.map(|broker| broker.state)));
