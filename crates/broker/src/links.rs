@@ -8,6 +8,7 @@ mod log_in;
 use std::collections::{BTreeMap, VecDeque};
 
 use metadata::config::NodeConfig;
+use metadata::image::Endpoint;
 use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::codec::{Decode, Request};
@@ -90,6 +91,12 @@ pub struct Peer {
     pub listener: String,
     pub host: String,
     pub port: u16,
+}
+
+impl Peer {
+    pub fn is_at(&self, endpoint: &Endpoint) -> bool {
+        (&self.listener, &self.host, self.port) == (&endpoint.name, &endpoint.host, endpoint.port)
+    }
 }
 
 /// Why a request came back without an answer.
@@ -487,6 +494,33 @@ impl<P> Links<P> {
         for id in ids {
             self.drop_link(id, Failure::Disconnected, effects);
         }
+    }
+
+    /// Fails the selected requests as disconnected, and leaves their links open. A request that is sent again therefore cannot overtake
+    /// its first attempt, whose late response goes to `P::default()`.
+    pub fn abandon(&mut self, is_selected: impl Fn(&Peer, &P) -> bool)
+    where
+        P: Default,
+    {
+        for Link { peer, in_flight, queue, .. } in self.by_id.values_mut() {
+            for request in in_flight.values_mut().filter(|request| is_selected(peer, &request.pending)) {
+                self.failed.push_back((std::mem::take(&mut request.pending), Failure::Disconnected));
+            }
+            for request in std::mem::take(queue) {
+                match is_selected(peer, &request.pending) {
+                    true => self.failed.push_back((request.pending, Failure::Disconnected)),
+                    false => queue.push_back(request),
+                }
+            }
+        }
+    }
+
+    /// Returns the requests that are queued or in flight.
+    pub fn requests(&self) -> impl Iterator<Item = (&Peer, ApiKey, &P)> {
+        self.by_id.values().flat_map(|link| {
+            let queued = link.queue.iter().map(|it| (&link.peer, it.request.key, &it.pending));
+            link.in_flight.values().map(|it| (&link.peer, it.key, &it.pending)).chain(queued)
+        })
     }
 
     pub fn tick(&mut self, now: Now, effects: &mut Vec<Effect>) {

@@ -49,4 +49,6 @@ pub struct PlantedHealthFaults {
     pub ignore_own_disk: Fault,
     /// A broker that is cut off lets its clients wait.
     pub keep_clients_waiting: Fault,
+    /// Requests to an evacuated or fenced broker wait for their timeouts.
+    pub wait_for_given_up: Fault,
 }

@@ -54,6 +54,8 @@ mod fetchers;
 mod flushes;
 #[path = "cluster/full_disks.rs"]
 mod full_disks;
+#[path = "cluster/given_up.rs"]
+mod given_up;
 #[path = "cluster/group_limits.rs"]
 mod group_limits;
 #[path = "cluster/handover.rs"]

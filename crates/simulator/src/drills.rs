@@ -1,5 +1,5 @@
 //! Drills of self-healing (docs/self-healing.md). A drill gives a healthy cluster one fault, and checks in simulated time
-//! how soon the sick broker is evacuated, that it stays away while the fault lasts, and that it returns afterwards.
+//! how soon the sick broker is evacuated, that no node waits for it afterwards, that it stays away while the fault lasts, and that it returns afterwards.
 
 use broker::NodeStatus;
 use metadata::image::Partition;
@@ -14,6 +14,8 @@ use crate::world::World;
 const STEP_MS: i64 = 20;
 /// A fault lasts longer than the shortest hold time, so that a broker which returns in spite of it is noticed.
 const FAULT_MS: i64 = 8_000;
+/// A broker learns of an evacuation with the response to its next report, which it sends four times a second.
+const REPORT_MS: i64 = 260;
 /// A broker returns neither sooner nor later than this after its fault.
 const RETURN_MIN_MS: i64 = 2_000;
 const RETURN_MAX_MS: i64 = 25_000;
@@ -136,7 +138,24 @@ fn inject(world: &mut World, drill: Drill, victim: i32, other: i32) -> i64 {
         _ => 2_000,
     };
     // The goals are for one data centre. Between regions the round trips add up.
-    goal_ms + if world.net.delay_ms.0 > 0 { 20 * world.net.delay_ms.1 } else { 0 }
+    goal_ms + round_trips_ms(world, 10)
+}
+
+fn round_trips_ms(world: &World, count: i64) -> i64 {
+    if world.net.delay_ms.0 > 0 { 2 * count * world.net.delay_ms.1 } else { 0 }
+}
+
+/// No request of another node outlasts the evacuation by more than the time in which that node learns of it.
+fn expect_no_waiting(world: &mut World, victim: i32) -> Outcome {
+    let waiting = |world: &World| {
+        let others = world.hosts.iter().filter(|(id, _)| **id != victim).filter_map(|(_, host)| host.node.as_ref());
+        others.flat_map(|node| node.requests_waiting_for(NodeId(victim))).collect::<Vec<_>>()
+    };
+    let limit_ms = REPORT_MS + round_trips_ms(world, 2);
+    let took_ms = wait_until(world, limit_ms, |world| waiting(world).is_empty())?;
+    let why =
+        || format!("{limit_ms} ms after its evacuation, these requests wait for broker {victim}: {:?}", waiting(world));
+    took_ms.map(drop).ok_or_else(why)
 }
 
 fn expect_evacuation(world: &mut World, drill: Drill, victim: i32, other: i32) -> Outcome {
@@ -150,8 +169,13 @@ fn expect_evacuation(world: &mut World, drill: Drill, victim: i32, other: i32) -
     took_ms.ok_or_else(|| format!("broker {victim} is not evacuated after {goal_ms} ms"))?;
     world.note(&format!("drill: evacuated after {} ms", world.now.mono_ms - begin_ms));
     let positions = consumer_positions(world);
-    if let Some(ms) = wait_until(world, FAULT_MS, |world| !is_evacuated(world))? {
-        return Err(format!("broker {victim} is back {ms} ms after its evacuation, although its fault lasts"));
+    let end_ms = world.now.mono_ms + FAULT_MS;
+    // A broken link moves no leader.
+    if drill != Drill::BrokenLink {
+        expect_no_waiting(world, victim)?;
+    }
+    if wait_until(world, end_ms - world.now.mono_ms, |world| !is_evacuated(world))?.is_some() {
+        return Err(format!("broker {victim} is back although its fault lasts"));
     }
     // A client that has to time out on a silent broker can be unlucky for any length of time.
     let is_silent = matches!(drill, Drill::Freeze | Drill::SecondFreeze | Drill::Vanish);

@@ -210,6 +210,9 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("keep-clients-waiting", 10, |m| m.health.keep_clients_waiting = Fault::ON)
         .in_runs(|plan| plan.drill() == Some(Drill::Isolate))
         .reported_by(&[Checker::Drill]),
+    Mutation::new("wait-for-frozen-broker", 10, |m| m.health.wait_for_given_up = Fault::ON)
+        .in_runs(|plan| plan.drill() == Some(Drill::Freeze))
+        .reported_by(&[Checker::Drill]),
 ];
 
 pub fn find(name: &str) -> Option<&'static Mutation> {

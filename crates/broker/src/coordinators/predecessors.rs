@@ -4,8 +4,8 @@
 //! successor begins a transaction meanwhile, an Apache Kafka predecessor answers its EndTxn with INVALID_TXN_STATE, which is fatal.
 //!
 //! DIFFERS: a new transaction coordinator of Kafka serves as soon as it has loaded, which usually takes long enough. Zwirn's
-//! refuses partition leaders' additions with CONCURRENT_TRANSACTIONS until a stopping or reassigned predecessor has resigned or
-//! closed its port, for at most 3 s.
+//! refuses partition leaders' additions with CONCURRENT_TRANSACTIONS until a stopping or reassigned predecessor has resigned,
+//! has closed its port or is evacuated, for at most 3 s.
 
 use std::collections::BTreeMap;
 

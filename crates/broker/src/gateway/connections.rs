@@ -33,7 +33,7 @@ pub(super) struct Connection {
     pub quota: Mutex<QuotaUse>,
     /// Whether the client is librdkafka or is built on it.
     pub is_librdkafka: bool,
-    /// When the producer counts as stuck unless its transaction ends first. See `stuck_producers`.
+    /// When the producer counts as stuck unless its transaction ends first. See `stuck_clients`.
     pub is_stuck_at_ms: Option<i64>,
     /// The client's software name and version, if client telemetry is enabled.
     pub software: Option<(String, String)>,
@@ -292,6 +292,11 @@ impl Connection {
     /// Whether the client is waiting for a response.
     pub fn is_waiting(&self) -> bool {
         self.flow.lock().is_waiting()
+    }
+
+    /// See [`Flow::can_close_harmlessly`].
+    pub fn can_close_harmlessly(&self) -> bool {
+        self.flow.lock().can_close_harmlessly()
     }
 
     pub fn pending_close_reason(&self) -> Option<String> {

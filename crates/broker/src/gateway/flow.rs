@@ -8,6 +8,8 @@
 
 use std::collections::VecDeque;
 
+use protocol::api::ApiKey;
+
 use crate::effect::{Frame, Origin};
 
 /// The limit on a connection's in-flight requests. Java clients default to 5 (`max.in.flight.requests`), librdkafka to
@@ -52,6 +54,8 @@ pub(super) struct Flow {
     held_back: Option<bool>,
     /// The driver has stopped reading, and waits until [`Flow::resumes`] is true.
     is_paused: bool,
+    /// The client has sent records with acks=0, and would not notice if it lost the next ones.
+    has_unanswered: bool,
     /// It returns to [`IN_FLIGHT_MAX`] when the only request in flight is answered.
     in_flight_max: usize,
     slot_first: u64,
@@ -66,6 +70,7 @@ impl Default for Flow {
             is_pipelined: false,
             held_back: None,
             is_paused: false,
+            has_unanswered: false,
             in_flight_max: IN_FLIGHT_MAX,
             slot_first: 0,
             answers: VecDeque::new(),
@@ -77,6 +82,12 @@ impl Flow {
     /// Whether the client is waiting for a response.
     pub fn is_waiting(&self) -> bool {
         !self.answers.is_empty()
+    }
+
+    /// Whether a close would neither lose records, make the client repeat a write, nor end a throttle.
+    pub fn can_close_harmlessly(&self) -> bool {
+        let is_fetch = |answer: &Answer| matches!(answer, Answer::Waiting(Origin { key: ApiKey::Fetch, .. }, _));
+        !self.has_unanswered && self.muted_until_ms.is_none() && self.answers.iter().all(is_fetch)
     }
 
     #[inline]
@@ -165,12 +176,18 @@ impl Flow {
         }
         let answer = self.answers.get_mut(place).expect("a slot is answered once");
         let Answer::Waiting(asked, throttle) = *answer else { unreachable!("a slot is answered once") };
-        *answer = frame.map_or(Answer::Nothing, |mut frame| {
-            if let Some((at, ms)) = throttle {
-                raise_throttle_time(&mut frame.bytes, at, ms);
+        *answer = match frame {
+            Some(mut frame) => {
+                if let Some((at, ms)) = throttle {
+                    raise_throttle_time(&mut frame.bytes, at, ms);
+                }
+                Answer::Ready(asked, frame)
             }
-            Answer::Ready(asked, frame)
-        });
+            None => {
+                self.has_unanswered = true;
+                Answer::Nothing
+            }
+        };
         place > 0
     }
 

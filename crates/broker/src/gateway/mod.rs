@@ -22,7 +22,7 @@ mod request;
 mod request_frame;
 mod request_memory;
 mod revocation;
-mod stuck_producers;
+mod stuck_clients;
 mod telemetry;
 mod token_logins;
 mod traffic;
@@ -45,7 +45,7 @@ use early::Startup;
 use observations::Observations;
 use quotas::Quotas;
 use revocation::Revocations;
-use stuck_producers::StuckProducers;
+use stuck_clients::StuckClients;
 use telemetry::Telemetry;
 use token_logins::TokenLogins;
 
@@ -84,7 +84,7 @@ pub(crate) struct Gateway {
     cluster_id: String,
     token_logins: TokenLogins,
     revocations: Revocations,
-    stuck: StuckProducers,
+    stuck: StuckClients,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -104,7 +104,7 @@ impl Gateway {
             cluster_id: String::new(),
             token_logins: TokenLogins::default(),
             revocations: Revocations::default(),
-            stuck: StuckProducers::default(),
+            stuck: StuckClients::default(),
             local_answers: VecDeque::new(),
         }
     }

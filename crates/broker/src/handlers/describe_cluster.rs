@@ -47,7 +47,7 @@ pub(crate) fn handle(
     }
     let (brokers, controller_id) = match here {
         endpoint_type::BROKER => {
-            (cluster_brokers(call, request.include_fenced_brokers, gateway), random_broker(call, rng))
+            (cluster_brokers(call, request.include_fenced_brokers, gateway), random_broker(call, rng, |_| true))
         }
         _ => (cluster_controllers(call, gateway), quorum.raft().leader_and_epoch().leader.unwrap_or(NodeId::NONE)),
     };

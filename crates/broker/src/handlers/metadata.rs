@@ -14,18 +14,24 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use super::{Call, Handled, OPERATIONS_NOT_ASKED};
 use crate::authorization::{Rights, is_denial};
 use crate::auto_topic_creation::{AutoTopicCreation, Creator};
-use crate::effect::ConnId;
-use crate::gateway::{Destination, Gateway, Reply};
+use crate::gateway::{Gateway, Reply};
+use crate::health::Health;
 use crate::peers::Peers;
 use crate::registration::lifecycle::State;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
+/// What this node knows of the other brokers beyond the metadata.
+pub(crate) struct BrokerStates<'a> {
+    pub peers: &'a mut Peers,
+    pub health: &'a Health,
+}
+
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
     gateway: &Gateway,
-    peers: &mut Peers,
+    states: BrokerStates<'_>,
     topic_creation: &mut AutoTopicCreation,
     rng: &mut fastrand::Rng,
     holds: &mut RequestHolds,
@@ -75,14 +81,11 @@ pub(crate) fn handle(
         let client_id = call.cx.reply.to.conn().and_then(|conn| gateway.client_of(conn)).map_or("", |(id, _)| id);
         topic_creation.request_as(Creator::of(call.cx, client_id), missing, call.world.config);
     }
-    let client = match call.cx.reply.to {
-        Destination::Client { conn, .. } if !topics.is_empty() => Some(conn),
-        _ => None,
-    };
+    let controller_id = random_broker(call, rng, |id| !states.health.is_deserted(id)).0;
     let response = MetadataResponse {
-        brokers: metadata_brokers(call, &listener, client, gateway, peers),
+        brokers: metadata_brokers(call, &listener, !topics.is_empty(), gateway, states),
         cluster_id: (version >= MetadataResponse::CLUSTER_ID_SINCE).then(|| call.cluster_id.to_owned().into()),
-        controller_id: random_broker(call, rng).0,
+        controller_id,
         topics,
         cluster_authorized_operations,
         ..Default::default()
@@ -119,24 +122,26 @@ fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>
 /// DIFFERS: Kafka omits a fenced broker from Metadata responses at once. Zwirn lists a broker that it found dead once
 /// more to each librdkafka client. If librdkafka learns of the broker's removal and of the new leader together, it
 /// first tears down its state for the old broker, which takes a second. Other clients may connect to any listed broker,
-/// so they do not get the entry.
+/// so they do not get the entry. A broker that librdkafka should drop is never listed to it (`gateway/stuck_clients.rs`).
 fn metadata_brokers(
     call: &Call<'_>,
     listener: &str,
-    client: Option<ConnId>,
+    has_topics: bool,
     gateway: &Gateway,
-    peers: &mut Peers,
+    BrokerStates { peers, health }: BrokerStates<'_>,
 ) -> Vec<MetadataResponseBroker<'static>> {
-    let client = client.filter(|client| gateway.is_librdkafka(*client));
-    let mut lists_once_more =
-        |id: NodeId| client.is_some_and(|client| peers.monitors_mut().lists_once_more(id, client, call.world.now));
+    let librdkafka = call.cx.reply.to.conn().filter(|conn| gateway.is_librdkafka(*conn));
+    let mut lists_once_more = |id: NodeId| {
+        has_topics && librdkafka.is_some_and(|conn| peers.monitors_mut().lists_once_more(id, conn, call.world.now))
+    };
     let brokers = &call.world.image.brokers;
     // The last broker lists itself while it stops. After an empty list, librdkafka may never connect again.
     let is_stopping = call.world.broker.is_some_and(|own| matches!(own.state, State::ShuttingDown | State::Released));
     let last = (is_stopping && brokers.values().all(|broker| broker.fenced)).then_some(call.world.config.node_id);
-    let listed =
-        brokers.values().filter(|broker| !broker.fenced || Some(broker.id) == last || lists_once_more(broker.id));
-    listed
+    brokers
+        .values()
+        .filter(|broker| librdkafka.is_none() || !health.is_deserted(broker.id))
+        .filter(|broker| !broker.fenced || Some(broker.id) == last || lists_once_more(broker.id))
         .filter_map(|broker| {
             let endpoint = broker.endpoint(listener)?;
             Some(MetadataResponseBroker {
@@ -152,8 +157,9 @@ fn metadata_brokers(
 
 /// With KRaft, clients cannot reach the controller, but every broker forwards to it. The response names a random broker
 /// to spread the load.
-pub(super) fn random_broker(call: &Call<'_>, rng: &mut fastrand::Rng) -> NodeId {
-    let alive: Vec<NodeId> = call.world.image.brokers.values().filter(|b| !b.fenced).map(|b| b.id).collect();
+pub(super) fn random_broker(call: &Call<'_>, rng: &mut fastrand::Rng, is_fit: impl Fn(NodeId) -> bool) -> NodeId {
+    let alive: Vec<NodeId> =
+        call.world.image.brokers.values().filter(|b| !b.fenced && is_fit(b.id)).map(|b| b.id).collect();
     if alive.is_empty() {
         return NodeId::NONE;
     }

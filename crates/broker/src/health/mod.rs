@@ -6,6 +6,7 @@
 
 mod access_age;
 mod disk_test;
+mod given_up;
 mod lost_leaderships;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,10 @@ use crate::status::HealthStatus;
 use crate::world::{State, World};
 use access_age::AccessAge;
 use disk_test::{Comparison, DiskTest, NOTABLE_MS};
+use given_up::GivenUp;
 use lost_leaderships::LostLeaderships;
+
+pub(crate) use given_up::Standing;
 
 /// The interval of the probes. In a large cluster it grows, so that a node sends at most one in [`PROBE_GAP_MS`].
 const PROBE_MS: i64 = 250;
@@ -62,6 +66,10 @@ pub(crate) enum Outcome {
     ReleaseClients {
         lost: BTreeSet<PartitionKey>,
     },
+    /// This node's requests must not wait for the broker.
+    GivenUp(NodeId, Standing),
+    /// [`Health::is_deserted`] has become true for a broker, whose clients may be waiting for it.
+    Deserted,
 }
 
 /// The state of the brokers, as far as the replicas act on it.
@@ -100,6 +108,7 @@ pub(crate) struct Health {
     /// The controller's list.
     evacuations: Vec<Evacuation>,
     peers: PeerHealth,
+    given_up: GivenUp,
     /// The target whose silence makes this node give up on the quorum's leader.
     quorum_leader: Option<Target>,
     /// The quorum leader that this node last gave up on, and the time.
@@ -124,6 +133,13 @@ impl Health {
     /// Looks for new peers at once.
     pub fn hurry(&mut self, now: Now) {
         self.due_ms = self.due_ms.map(|due_ms| due_ms.min(now.mono_ms));
+    }
+
+    /// A broker with symptoms may have lost leaderships.
+    pub fn on_partitions_changed(&mut self, now: Now) {
+        if !self.observations.is_empty() {
+            self.hurry(now);
+        }
     }
 
     /// Call this at [`Health::next_deadline`]. `disk_delays` has the wait of the oldest write in each log directory.
@@ -162,6 +178,11 @@ impl Health {
         self.observing_since_ms = (!observations.is_empty()).then(|| self.observing_since_ms.unwrap_or(now.mono_ms));
         self.observations = observations;
         outcomes.extend(self.poll_peers(monitors, mode, world));
+        if !self.planted.wait_for_given_up.is_on() {
+            let changes = self.given_up.poll(world.config.node_id, &self.peers, world.image);
+            outcomes.extend(changes.standings.into_iter().map(|(id, standing)| Outcome::GivenUp(id, standing)));
+            outcomes.extend(changes.has_new_desertion.then_some(Outcome::Deserted));
+        }
         if mode == EvacuationMode::Act {
             outcomes.extend(self.poll_quorum_leader(monitors, now));
             outcomes.extend(self.poll_clients(world));
@@ -244,8 +265,7 @@ impl Health {
 
     fn poll_peers(&mut self, monitors: &Monitors, mode: EvacuationMode, world: &World<'_>) -> Option<Outcome> {
         let now = world.now;
-        let is_registered = |e: &Evacuation| world.image.brokers.get(&e.broker).is_some_and(|b| b.epoch == e.epoch);
-        self.evacuations.retain(|evacuation| is_registered(evacuation) && !evacuation.is_over(now));
+        self.evacuations.retain(|evacuation| is_registered(evacuation, world) && !evacuation.is_over(now));
         let heard_ms = world.broker?.heard_ms;
         let is_unheard = self.observing_since_ms.is_some_and(|ms| now.mono_ms - ms.max(heard_ms) >= UNHEARD_MS);
         let silent =
@@ -280,6 +300,11 @@ impl Health {
         let is_evacuated = self.peers.evacuated.iter().any(|(broker, _)| *broker == world.config.node_id);
         let is_needed = is_evacuated || !lost.is_empty() || !self.peers.out_of_touch.is_empty();
         (is_needed && !self.planted.keep_clients_waiting.is_on()).then_some(Outcome::ReleaseClients { lost })
+    }
+
+    /// Whether the broker is evacuated, silent and leads nothing, so that no client has a use for it.
+    pub fn is_deserted(&self, broker: NodeId) -> bool {
+        self.given_up.is_deserted(broker)
     }
 
     /// Whether a peer knows of a successor that leads a partition of the topic in place of this broker.
@@ -347,8 +372,12 @@ impl Health {
         })
     }
 
-    /// Takes the list of a heartbeat response. The next tick passes it on to the replicas.
-    pub fn on_evacuations(&mut self, evacuations: Vec<Evacuation>) {
+    /// Takes the list of a heartbeat response. The next tick acts on it, and is due at once if an evacuation is new.
+    pub fn on_evacuations(&mut self, evacuations: Vec<Evacuation>, world: &World<'_>) {
+        let mut held = evacuations.iter().filter(|e| e.is_held(world.now) && is_registered(e, world));
+        if held.any(|e| !self.peers.evacuated.contains(&(e.broker, e.scope))) {
+            self.hurry(world.now);
+        }
         self.evacuations = evacuations;
     }
 
@@ -386,6 +415,10 @@ impl Health {
             ..self.status
         }
     }
+}
+
+fn is_registered(evacuation: &Evacuation, world: &World<'_>) -> bool {
+    world.image.brokers.get(&evacuation.broker).is_some_and(|broker| broker.epoch == evacuation.epoch)
 }
 
 fn is_fenced(broker: NodeId, world: &World<'_>) -> bool {

@@ -277,7 +277,8 @@ impl Node {
             }
             ApiKey::SaslHandshake => sasl::handshake(call, body, gateway),
             ApiKey::Metadata => {
-                metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng, holds)
+                let brokers = metadata::BrokerStates { peers: &mut self.peers, health: &self.health };
+                metadata::handle(call, body, gateway, brokers, &mut self.topic_creation, rng, holds)
             }
             ApiKey::DescribeCluster => self.describe_cluster(cx, body, now),
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),

@@ -32,6 +32,8 @@ impl Node {
                 Outcome::QuorumLeaderSilent(leader) => self.quorum.on_leader_silent(leader, now),
                 Outcome::Peers(peers) => self.replicas.set_peer_health(peers),
                 Outcome::ReleaseClients { lost } => self.release_clients(&lost, now),
+                Outcome::GivenUp(broker, standing) => self.stop_waiting_for(broker, standing),
+                Outcome::Deserted => self.gateway.broker_deserted(&mut self.rng, now),
             }
         }
         let world = world!(self, now);

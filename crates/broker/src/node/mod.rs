@@ -383,7 +383,8 @@ impl Node {
         self.replay_if_due(now);
         self.links.get_mut().tick(now, self.effects.get_mut());
         self.gateway.end_throttles(now, self.effects.get_mut());
-        self.gateway.free_stuck_producers(now, self.effects.get_mut());
+        let stuck = self.gateway.take_stuck_clients(now);
+        self.disconnect(stuck, "the close unblocks a client that may be waiting for a departed broker");
         self.replicas.refresh_throttles(now);
         self.shares.begin_turn();
         self.holds.begin_turn();

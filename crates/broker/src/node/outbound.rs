@@ -2,10 +2,14 @@
 //!
 //! The node may itself be the controller, coordinator or leader that it asks. It then encodes and dispatches the request like any
 //! other, so that there is one path.
+//!
+//! No request waits for a peer that the cluster has given up. [`Node::stop_waiting_for`] fails those to an evacuated or fenced broker,
+//! and a change of the quorum's leader fails those to the controller. Each owner then looks for the new leader, as after any failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use metadata::image::Endpoint;
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
@@ -24,6 +28,7 @@ use crate::coordinators::CoordinatorOp;
 use crate::effect::ListenerKind;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId, Reply};
+use crate::health::Standing;
 use crate::links::{Failure, Outgoing, Peer, Purpose};
 use crate::mirrors::ResponseSlot;
 use crate::replicas::parse_repair_response;
@@ -33,6 +38,7 @@ use crate::{peers, registration, remote_logs, replicas};
 const HEARTBEAT_TIMEOUT_MIN_MS: i64 = 1_000;
 
 /// The purpose of a request that is under way.
+#[derive(Default)]
 pub(super) enum Pending {
     Quorum {
         token: RequestToken,
@@ -41,6 +47,7 @@ pub(super) enum Pending {
     Controller(ControllerRequest),
     Coordinators(CoordinatorOp),
     /// Nothing needs the response.
+    #[default]
     Ignored,
     /// A follower's fetch from a leader.
     Fetch(replicas::FetcherId),
@@ -49,8 +56,8 @@ pub(super) enum Pending {
     Probe(Box<replicas::Probe>),
     RepairFetch(replicas::RepairId),
     Digest,
-    /// A share partition waits with the operation that has this id.
-    DeadLetters(u64),
+    /// A share partition waits with the operation that has this id, for this partition of the dead-letter topic.
+    DeadLetters(u64, PartitionKey),
     RemoteLogs(remote_logs::Request),
     Mirrors(ResponseSlot),
     Peer(peers::Question),
@@ -58,6 +65,13 @@ pub(super) enum Pending {
     StopCheck(NodeId),
     /// `/can-stop` asks whether this broker reaches the remote store.
     StoreCheck(NodeId),
+}
+
+impl Pending {
+    /// Probes measure the peer, and a follower's fetches move with the metadata.
+    fn delays_its_owner(&self) -> bool {
+        !matches!(self, Pending::Ignored | Pending::Peer(_) | Pending::Fetch(_))
+    }
 }
 
 /// The purpose of a request to the active controller.
@@ -179,12 +193,47 @@ impl Node {
         if broker == self.config.node_id {
             return self.send_to_self(pending.0, request, now);
         }
-        let registration = self.image.brokers.get(&broker);
-        let Some(endpoint) = registration.and_then(|b| b.endpoint(&self.config.inter_broker_listener_name)) else {
+        let Some(endpoint) = self.endpoint_of(broker) else {
             return self.on_request_failed(pending.0, Failure::Disconnected, now);
         };
         let peer = Peer { purpose, listener: endpoint.name.clone(), host: endpoint.host.clone(), port: endpoint.port };
         self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
+    }
+
+    fn endpoint_of(&self, broker: NodeId) -> Option<&Endpoint> {
+        self.image.brokers.get(&broker)?.endpoint(&self.config.inter_broker_listener_name)
+    }
+
+    /// DIFFERS: Kafka's requests to a frozen broker, such as transaction markers, wait for `request.timeout.ms`. Zwirn's end when that
+    /// broker is evacuated or fenced.
+    pub(super) fn stop_waiting_for(&mut self, broker: NodeId, standing: Standing) {
+        let Some(endpoint) = self.endpoint_of(broker).cloned() else { return };
+        let (links, image) = (self.links.get_mut(), &self.image);
+        let Standing::Replaced { is_silent } = standing else {
+            return links
+                .close_if(|peer| peer.is_at(&endpoint) && peer.purpose != Purpose::Probe, self.effects.get_mut());
+        };
+        let has_moved =
+            |key: PartitionKey| image.partition(key.topic_id, key.partition).is_none_or(|p| p.leader != broker);
+        links.abandon(|peer, pending| {
+            peer.is_at(&endpoint)
+                && match pending {
+                    // These writes have no producer id, so a second attempt can store their records twice. A replaced leader that runs
+                    // finds out whether its successor has them (rule 19).
+                    Pending::DeadLetters(_, key) | Pending::RemoteLogs(remote_logs::Request::Produce(key)) => {
+                        is_silent && has_moved(*key)
+                    }
+                    _ => pending.delays_its_owner(),
+                }
+        });
+    }
+
+    /// Returns the APIs of the requests for which a component waits at this broker.
+    pub fn requests_waiting_for(&self, broker: NodeId) -> Vec<ApiKey> {
+        let (endpoint, links) = (self.endpoint_of(broker), self.links.lock());
+        let is_there = |peer: &Peer| endpoint.is_some_and(|endpoint| peer.is_at(endpoint));
+        let waiting = links.requests().filter(|(peer, _, pending)| is_there(peer) && pending.delays_its_owner());
+        waiting.map(|(_, key, _)| key).collect()
     }
 
     fn send_to_self(&mut self, pending: Pending, request: Outgoing, now: Now) {
@@ -267,7 +316,7 @@ impl Node {
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, Some((version, body)), now),
             Pending::StoreCheck(broker) => self.stop_check.on_store_result(broker, Some((version, body)), now),
             Pending::Digest => self.replicas.on_peer_digest(Some((version, body)), &world!(self, now)),
-            Pending::DeadLetters(id) => {
+            Pending::DeadLetters(id, _) => {
                 self.shares.on_dead_letters_produced(id, Some((version, body)), &world!(self, now))
             }
             Pending::RemoteLogs(of) => self.remote_logs.on_response(of, Some((version, body)), &world!(self, now)),
@@ -291,7 +340,7 @@ impl Node {
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, None, now),
             Pending::StoreCheck(broker) => self.stop_check.on_store_result(broker, None, now),
             Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),
-            Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
+            Pending::DeadLetters(id, _) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
             Pending::RemoteLogs(of) => self.remote_logs.on_response(of, None, &world!(self, now)),
             Pending::Mirrors(slot) => self.mirrors.on_response(slot, None),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),

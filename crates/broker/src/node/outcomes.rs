@@ -425,7 +425,7 @@ impl Node {
                     self.send_to_controller(ControllerRequest::Registration(kind), request, now)
                 }
                 registration::Outcome::Registered => self.on_image_changed(now),
-                registration::Outcome::Evacuations(all) => self.health.on_evacuations(all),
+                registration::Outcome::Evacuations(all) => self.health.on_evacuations(all, &world!(self, now)),
                 registration::Outcome::Fail(message) => self.fail(message),
             }
         }

@@ -48,6 +48,8 @@ impl Node {
         if self.delta.everything || !self.delta.brokers.is_empty() {
             self.peers.monitors_mut().update(&world!(self, now));
             self.health.hurry(now);
+        } else if !self.delta.partitions.is_empty() {
+            self.health.on_partitions_changed(now);
         }
         self.mirrors.on_image_changed(&self.image, self.quorum.raft().leader_and_epoch().epoch);
         if !self.quorum.in_transaction() && self.keeps_replicas() {

@@ -1,7 +1,5 @@
 //! Connects the share partitions with their clients, the share coordinator's client and the leaders of dead-letter topics.
 
-use protocol::NodeId;
-use protocol::messages::ProduceRequest;
 use protocol::time::Now;
 
 use super::Node;
@@ -35,7 +33,10 @@ impl Node {
                 Outcome::Encode { id, work } => {
                     self.run(Task::DeadLetters(id), Work::Job(Job::EncodeDeadLetters(work)), now)
                 }
-                Outcome::Produce { id, broker, request } => self.produce_dead_letters(id, broker, request, now),
+                Outcome::Produce { id, broker, partition, request } => {
+                    let pending = (Pending::DeadLetters(id, partition), 2 * i64::from(PRODUCE_TIMEOUT_MS));
+                    self.ask_broker(broker, Purpose::DeadLetters, Outgoing::new(request), pending, now)
+                }
                 Outcome::CreateDeadLetterTopic(client, name) => {
                     self.topic_creation.request_dead_letter_topic(client, name);
                     self.send_topic_creations(now);
@@ -46,10 +47,5 @@ impl Node {
         }
         // The share partitions may have asked for reads.
         self.settle_outcomes(now) | busy
-    }
-
-    fn produce_dead_letters(&mut self, id: u64, broker: NodeId, request: ProduceRequest<'static>, now: Now) {
-        let pending = (Pending::DeadLetters(id), 2 * i64::from(PRODUCE_TIMEOUT_MS));
-        self.ask_broker(broker, Purpose::DeadLetters, Outgoing::new(request), pending, now);
     }
 }

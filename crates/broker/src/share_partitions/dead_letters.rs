@@ -315,7 +315,7 @@ impl SharePartitions {
         self.group_metrics(key.1).dead_letter_requests += 1;
         let id = self.begin_operation(key, OperationKind::ProduceDeadLetters);
         self.dead_letter_budget.reserve(client, id, size);
-        self.outcomes.push(Outcome::Produce { id, broker: target.leader, request });
+        self.outcomes.push(Outcome::Produce { id, broker: target.leader, partition: target.partition, request });
     }
 
     /// `response` is the version and the body, or `None` if the request was lost.

@@ -38,6 +38,7 @@ pub(crate) enum Outcome {
     Produce {
         id: u64,
         broker: NodeId,
+        partition: PartitionKey,
         request: ProduceRequest<'static>,
     },
     CreateDeadLetterTopic(ClientKey, String),

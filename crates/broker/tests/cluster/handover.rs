@@ -212,8 +212,12 @@ fn a_broker_without_metadata_calls_no_topic_unknown_and_refuses_to_list_transact
 
 #[test]
 fn a_transaction_waits_for_the_previous_coordinator_only_while_that_may_still_answer() {
-    for (freezes_early, expected_ms) in [(true, 2_500..3_500), (false, 0..300)] {
+    // A broker of Apache Kafka is never evacuated.
+    for (mode, freezes_early, expected_ms) in
+        [("off", true, 2_500..3_500), ("act", true, 900..2_000), ("act", false, 0..300)]
+    {
         let mut cluster = brokers();
+        assert_eq!(cluster.alter_broker(CONTROLLER, "", "zwirn.evacuation.mode", Some(mode)).0, OK);
         let topic = create(&mut cluster, &[CONTROLLER], "1");
         let mut ids = ["a", "b", "c"].into_iter().map(|id| (id, cluster.coordinator(transactions::TRANSACTION, id)));
         let (id, previous) = ids.find(|(_, coordinator)| *coordinator != CONTROLLER).expect("three partitions");

@@ -611,3 +611,30 @@ fn a_short_remote_outage_costs_no_value_although_failed_fetches_wait_a_minute() 
     cluster.run(5_000);
     assert_eq!(cluster.dead_letter_sizes(), [Some(3)]);
 }
+
+#[test]
+fn a_dead_letter_follows_a_frozen_leader_and_is_not_repeated_to_a_sole_replica() {
+    use super::given_up::{SICK, four_nodes};
+
+    for replicas in [&[SICK, 1, 2][..], &[SICK]] {
+        let mut cluster = four_nodes(SETTINGS);
+        let [_, _, topic] =
+            ["__consumer_offsets", "__share_group_state", "t"].map(|name| cluster.create_topic_on(&[1, 2, 3], name));
+        let moved = cluster.create_topic_on(&[SICK, 1, 2], "moved");
+        cluster.create_topic_on(replicas, "dlq.t");
+        cluster.set_configs(TOPIC, "dlq.t", &[ENABLED]);
+        cluster.set_configs(GROUP, "g", &[NAME, COPY]);
+        assert!(cluster.try_set_share_offsets(1, 0));
+        let mut consumer = cluster.share_consumer("a", topic);
+        cluster.reject_sizes(&mut consumer, &[1]);
+        cluster.run(100);
+        cluster.paused.insert(SICK);
+        cluster.reject_sizes(&mut consumer, &[2]);
+        cluster.await_successor(moved);
+        if replicas == [SICK] {
+            cluster.resume(SICK);
+            cluster.run(3_000);
+        }
+        assert_eq!(cluster.dead_letter_offsets(), ["0", "1"], "{replicas:?}");
+    }
+}

@@ -343,7 +343,7 @@ impl Cluster {
     }
 
     /// Returns what a read_committed consumer sees after it has filtered out the aborted transactions.
-    fn committed(&mut self, topic: Uuid) -> Vec<String> {
+    pub(super) fn committed(&mut self, topic: Uuid) -> Vec<String> {
         let leader = self.leader(topic);
         let partition = FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() };
         let topic = FetchTopic { topic_id: topic, partitions: vec![partition], ..Default::default() };
