@@ -2,6 +2,7 @@
 //! that wait until this broker has applied their change.
 
 mod configs;
+mod deletions;
 mod parts;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,6 +20,7 @@ use crate::limits::{ClientKey, Limit};
 use crate::links::REQUESTS_MAX;
 use crate::memory::Holdings;
 use crate::world::World;
+use deletions::{Repetition, Targets};
 use parts::Parts;
 
 pub(crate) use configs::{ConfigResult, LocalResults, respond_to_alter_configs};
@@ -64,13 +66,16 @@ pub(crate) enum Outcome {
 pub(crate) struct Forward {
     pub reply: ReplyTo,
     /// The header and the body, of the current part if there are several.
-    pub request: Vec<u8>,
+    request: Vec<u8>,
     pub client: Client,
     pub deadline_ms: i64,
     pub charge: Charge,
     /// The resources that this broker has taken out of the request.
     local: LocalResults,
     parts: Option<Parts>,
+    targets: Option<Targets>,
+    /// It takes the place of `request` once an attempt to delete topics may have taken effect.
+    repetition: Option<Repetition>,
     skipped_turns: usize,
     not_before_ms: i64,
 }
@@ -91,8 +96,13 @@ impl Charge {
 }
 
 impl Forward {
+    /// The header and the body that the controller gets.
+    pub fn request(&self) -> Vec<u8> {
+        self.repetition.as_ref().map_or(&self.request, |repetition| &repetition.request).clone()
+    }
+
     pub fn envelope(&self) -> EnvelopeRequest<'static> {
-        self.client.envelope(self.request.clone())
+        self.client.envelope(self.request())
     }
 }
 
@@ -141,6 +151,8 @@ impl Forwarder {
             charge,
             local,
             parts,
+            targets: Targets::of(cx, frame, world),
+            repetition: None,
             skipped_turns: 0,
             not_before_ms: now.mono_ms,
         }));
@@ -161,6 +173,15 @@ impl Forwarder {
         }
     }
 
+    /// The controller may have carried out the request.
+    pub fn repeat_later(&mut self, mut forward: Box<Forward>, now: Now) {
+        if let (Some(targets), None) = (&forward.targets, &forward.repetition) {
+            forward.repetition = targets.repeat(forward.reply, &forward.request);
+        }
+        self.retry_later(forward, now);
+    }
+
+    /// The request has not reached a controller.
     pub fn retry_later(&mut self, mut forward: Box<Forward>, now: Now) {
         forward.not_before_ms = now.mono_ms + RETRY_MS;
         self.waiting.push_back(forward);
@@ -244,7 +265,7 @@ impl Forwarder {
                     None => self.on_response(*forward, frame),
                 }
             }
-            ErrorCode::NotController => self.retry_later(forward, world.now),
+            ErrorCode::NotController => self.repeat_later(forward, world.now),
             // The client asks for the API versions again on its next connection.
             ErrorCode::UnsupportedVersion => {
                 self.end(*forward, Reply::Close("the controller does not have this version".to_owned()));
@@ -262,7 +283,13 @@ impl Forwarder {
     }
 
     /// `frame` is the controller's whole response to the client's request, or to its current part.
-    pub fn on_response(&mut self, forward: Forward, frame: Vec<u8>) {
+    pub fn on_response(&mut self, mut forward: Forward, mut frame: Vec<u8>) {
+        if let Some(repetition) = forward.repetition.take() {
+            match repetition.response(forward.reply, &frame) {
+                Some(response) => frame = response,
+                None => return self.refuse(forward, ErrorCode::UnknownServerError),
+            }
+        }
         let next = self.finish_part(forward, frame);
         self.paced.extend(next.map(Box::new));
     }

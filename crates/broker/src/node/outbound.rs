@@ -146,7 +146,7 @@ impl Node {
         } else if forward.deadline_ms <= now.mono_ms {
             self.forwarder.refuse(*forward, ErrorCode::RequestTimedOut);
         } else if self.controller.is_active() {
-            let (request, client) = (forward.request.clone(), forward.client.clone());
+            let (request, client) = (forward.request(), forward.client.clone());
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
             if let Err(error) = self.dispatch_own(pending, Some(&client), Payload::from(&request), now) {
                 self.forwarder.release(charge);
@@ -400,7 +400,10 @@ impl Node {
             ControllerRequest::RevokeToken => {}
             ControllerRequest::MetadataBarrier => self.barrier.on_response(None, now),
             ControllerRequest::Mirrors(slot) => self.mirrors.on_response(slot, None),
-            ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
+            ControllerRequest::Forward(forward) if failure == Failure::Refused => {
+                self.forwarder.retry_later(forward, now)
+            }
+            ControllerRequest::Forward(forward) => self.forwarder.repeat_later(forward, now),
         }
     }
 
