@@ -62,6 +62,8 @@ mod group_limits;
 mod handover;
 #[path = "cluster/hung_disks.rs"]
 mod hung_disks;
+#[path = "cluster/late_requests.rs"]
+mod late_requests;
 #[path = "cluster/levels.rs"]
 mod levels;
 #[path = "cluster/limits.rs"]

@@ -71,6 +71,8 @@ pub struct Channels {
     work: u64,
     /// Connections whose TLS handshake can continue.
     handshaking: Vec<Token>,
+    /// The channels whose peers have closed them in this turn, each with whether it is broken too.
+    hung_up: Vec<(Token, bool)>,
     /// Other threads share the node, so this thread does as much as it can where it delays no pause.
     pub has_company: bool,
     records: Scratch,
@@ -105,6 +107,7 @@ impl Channels {
             catching_up: VecDeque::new(),
             work: 0,
             handshaking: Vec::new(),
+            hung_up: Vec::new(),
             has_company: false,
             records: Scratch::default(),
         }
@@ -149,7 +152,10 @@ impl Channels {
         if matches!(channel.purpose, Purpose::Link { connected: false, .. }) && !is_tls_pending {
             return;
         }
-        channel.hung_up |= event.is_read_closed() || event.is_error();
+        if event.is_read_closed() || event.is_error() {
+            channel.hung_up = true;
+            self.hung_up.push((event.token(), event.is_error()));
+        }
         if event.is_writable() && channel.write_blocked {
             channel.write_blocked = false;
             self.dirty.push(event.token());
@@ -472,6 +478,20 @@ impl Channels {
         {
             queue(&mut self.ready, token, channel);
         }
+    }
+
+    /// Tells the node of the connections that their peers have closed and that are not read to their end. Returns the broken ones.
+    #[inline]
+    pub fn report_hang_ups(&mut self, node: &mut NodeLock) -> Vec<Token> {
+        let mut broken = Vec::new();
+        while let Some((token, is_broken)) = self.hung_up.pop() {
+            match self.all.get(&token).map(|channel| channel.purpose) {
+                Some(_) if is_broken => broken.push(token),
+                Some(Purpose::Conn { id, .. }) => node.hung_up(id),
+                _ => {}
+            }
+        }
+        broken
     }
 
     /// Reads on to the end of the connections that were held back since their peers closed them.

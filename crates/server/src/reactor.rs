@@ -180,7 +180,8 @@ impl Reactor {
             services.continue_handshakes(cx);
         }
         // The readable bytes have been read by now. A paused connection must not hide that its peer has died.
-        cx.close_all(events.iter().filter(|event| event.is_error()).map(|event| event.token()));
+        let broken = cx.channels.report_hang_ups(&mut cx.node);
+        cx.close_all(broken);
         if clock::mono_ms() >= self.housekeeping_ms {
             self.housekeeping();
         }

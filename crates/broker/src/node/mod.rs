@@ -300,6 +300,13 @@ impl Node {
         self.gateway.pending_close_reason(conn)
     }
 
+    /// Reports that the peer has closed the connection, although the driver has not read it to its end.
+    pub fn hung_up(&mut self, conn: ConnId) {
+        if self.gateway.is_open(conn) {
+            self.holds.on_hung_up(conn, self.rights_of(conn).client);
+        }
+    }
+
     /// Reports that the peer closed the connection or that it broke.
     pub fn closed(&mut self, conn: ConnId, now: Now) {
         self.schedule.require_full_turn();
@@ -313,6 +320,7 @@ impl Node {
     /// Drops the closed connection's delayed requests where they hold resources.
     fn forget_waiting(&mut self, conn: ConnId) {
         self.quorum.forget_connection(conn);
+        self.holds.on_closed(conn);
         for request in self.replicas.forget_connection(conn, |conn| self.gateway.is_open(conn)) {
             self.reply(request, Reply::Nothing);
         }

@@ -163,6 +163,9 @@ impl Node {
 
     /// Passes the request to its handler. A malformed request closes its connection.
     pub(super) fn handle(&mut self, cx: &Context, frame: Payload<'_>, body_at: usize, now: Now) {
+        if !self.holds.admit(cx, &frame[body_at..]) {
+            return self.reply(cx.reply, Reply::Nothing);
+        }
         if frame.len() > UNSLICED_BYTES_MAX && apis::find(cx.reply.key).is_some_and(|api| api.is_sliced) {
             let handled = self.begin_long_response(cx, &frame[body_at..], None, now);
             return self.finish(cx.reply, handled);

@@ -3,6 +3,7 @@
 //! A request waits either for a [`Condition`], which the node checks in each full turn, or for the result of work that was started
 //! for its connection: a token's credential or a transaction's verification.
 
+mod late;
 mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use crate::memory::Holdings;
 use crate::peers::{Doubt, Peers};
 use crate::replicas::Replicas;
 use crate::world::World;
+use late::LateRequests;
 use partitions::{Exemptions, PartitionWait};
 
 pub(crate) use partitions::{AckPolicy, PartitionRef};
@@ -72,6 +74,7 @@ pub(crate) struct RequestHolds {
     produced: BTreeMap<ClientKey, usize>,
     depends_on_traffic: bool,
     exemptions: Exemptions,
+    late: LateRequests,
 }
 
 impl RequestHolds {
@@ -146,6 +149,25 @@ impl RequestHolds {
         self.awaiting_result.remove(&conn)
     }
 
+    /// The client has closed the connection, and the driver still has requests of it.
+    pub fn on_hung_up(&mut self, conn: ConnId, client: ClientKey) {
+        self.late.on_closed(conn, client);
+    }
+
+    /// The connection has ended. Only a request that is held here can still be handled.
+    pub fn on_closed(&mut self, conn: ConnId) {
+        match self.held.iter().find(|hold| hold.request.cx.reply.to.conn() == Some(conn)) {
+            Some(hold) => self.late.on_closed(conn, hold.request.cx.client_key()),
+            None => self.late.forget(conn),
+        }
+    }
+
+    /// Returns false if the request's connection is closed and its client has sent a later request on the same subject (`late.rs`).
+    #[inline]
+    pub fn admit(&mut self, cx: &Context, body: &[u8]) -> bool {
+        self.late.admit(cx, body)
+    }
+
     /// Returns the logins that no longer wait for a credential.
     pub fn release_logins(&mut self, gateway: &Gateway) -> Vec<HeldRequest> {
         let ready = self.awaiting_result.extract_if(.., |conn, HeldRequest { cx, .. }| {
@@ -218,5 +240,6 @@ impl RequestHolds {
         let bytes: usize = self.held.iter().map(|hold| hold.bytes).sum();
         assert_eq!(self.pools.iter().map(Holdings::total).sum::<usize>(), bytes, "the pools count the held bytes");
         self.exemptions.check();
+        self.late.check();
     }
 }

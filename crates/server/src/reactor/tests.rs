@@ -334,6 +334,24 @@ fn the_leave_of_a_closed_connection_waits_for_its_turn() {
 }
 
 #[test]
+fn the_leave_of_a_closed_connection_is_dropped_after_one_on_another_connection() {
+    let mut fixture = Fixture::start("");
+    let ((mut client, token), (mut next, _)) = (fixture.connect(SECOND), fixture.connect(FIRST));
+    let leave = request(ApiKey::LeaveGroup as i16, 2, 5, b"\0\x01g\0\x01m");
+    let waiting = [create_topic(1), produce(2, -1, "first"), fetch(3, i32::MAX), fetch(4, i32::MAX), leave.clone()];
+    fixture.submit(SECOND, &mut client, &waiting.concat());
+    fixture.expect_responses(&mut client, &[1, 2]);
+    let mut half_open = Peer::new(client.stream.try_clone().unwrap());
+    half_open.stream.shutdown(Shutdown::Write).unwrap();
+    fixture.run_until(&[SECOND], |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().hung_up);
+    fixture.submit(FIRST, &mut next, &leave);
+    fixture.expect_responses(&mut next, &[5]);
+    fixture.abandon(SECOND, (client, token));
+    fixture.run_until(BOTH, |_| half_open.is_closed());
+    assert_eq!(half_open.correlation_ids(), [3]);
+}
+
+#[test]
 fn the_skipped_requests_of_a_closed_connection_count_towards_the_turn() {
     let mut fixture = Fixture::start("");
     let (mut client, token) = fixture.connect(SECOND);
