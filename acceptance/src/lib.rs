@@ -16,6 +16,7 @@ pub mod jars;
 mod jvm;
 pub mod kafka_tests;
 mod kdc;
+pub mod load_balancer;
 pub mod metric_names;
 pub mod missing;
 mod openid;

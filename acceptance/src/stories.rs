@@ -6,6 +6,7 @@
 
 mod admin;
 mod bad_input;
+mod balanced;
 mod batches;
 mod busy;
 mod by_hand;
@@ -112,6 +113,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story listeners", false, listeners::story),
     ("story partial-listener", false, listeners::partial),
     ("story cut-off", false, cut_off::story),
+    ("story load-balancer", false, balanced::story),
     ("story bad-input", false, bad_input::story),
     ("story bad-batches", false, batches::story),
     ("story busy-node", false, busy::story),

@@ -89,8 +89,8 @@ final class Beats {
     }
 
     void transact() throws Exception {
-        Map<String, Object> config =
-            Map.of("bootstrap.servers", args.get("bootstrap"), "transactional.id", args.get("name"));
+        Map<String, Object> config = config();
+        config.put("transactional.id", args.get("name"));
         KafkaProducer<String, String> producer = producer(config);
         producer.initTransactions();
         for (int i = 0; ; i++, Thread.sleep(PAUSE_MS)) {

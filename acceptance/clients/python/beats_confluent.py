@@ -1,6 +1,7 @@
 """Repeats a small operation with confluent-kafka, and reports the start and the end of each."""
 
 import time
+from functools import partial
 
 import confluent_kafka as ck
 from plot import ARGS, Beats
@@ -9,21 +10,28 @@ BOOTSTRAP = {"bootstrap.servers": ARGS["bootstrap"]}
 SETTINGS = dict(setting.split("=") for setting in ARGS.get("settings", "").split(",") if setting)
 
 
+def is_reported(message):
+    return "reported" not in ARGS or message.partition() == int(ARGS["reported"])
+
+
 def produce(beats):
+    def report(started, error, message):
+        if is_reported(message):
+            beats.say(started, error)
+
     producer = ck.Producer(BOOTSTRAP | SETTINGS)
     for i in beats.paced(producer.poll):
-        started = beats.now()
         producer.produce(ARGS["topic"], value=b"beat", partition=i % beats.partitions,
-                         on_delivery=lambda error, _message, started=started: beats.say(started, error))
+                         on_delivery=partial(report, beats.now()))
 
 
 def consume(beats):
     """An operation lasts from a record's timestamp until its arrival."""
     consumer = ck.Consumer(BOOTSTRAP | SETTINGS | {"group.id": ARGS["name"], "enable.auto.commit": False})
-    consumer.assign([ck.TopicPartition(ARGS["topic"], 0, ck.OFFSET_END)])
+    consumer.assign([ck.TopicPartition(ARGS["topic"], index, ck.OFFSET_END) for index in range(beats.partitions)])
     while True:
         message = consumer.poll(0.1)
-        if message is not None and not message.error():
+        if message is not None and not message.error() and is_reported(message):
             beats.say(message.timestamp()[1])
 
 

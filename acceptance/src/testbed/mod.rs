@@ -58,7 +58,7 @@ pub struct Testbed<'a> {
 /// Additions to every node's configuration.
 #[derive(Default)]
 pub struct NodeOptions {
-    /// Lines for the properties file.
+    /// Lines for the properties file. `{id}`, `{host}` and `{listeners}` stand for those of each node.
     pub settings: String,
     pub variables: Variables,
 }
@@ -143,8 +143,11 @@ impl<'a> Testbed<'a> {
                 true => (",controller", format!(",CONTROLLER://{host}:9093")),
                 false => ("", String::new()),
             };
+            let listeners = format!("PLAINTEXT://{host}:{CLIENT_PORT}{listener}");
+            let settings = settings.replace("{id}", &id.to_string()).replace("{host}", &host.to_string());
+            let settings = settings.replace("{listeners}", &listeners);
             let properties = format!(
-                "node.id={id}\nprocess.roles=broker{role}\nlisteners=PLAINTEXT://{host}:{CLIENT_PORT}{listener}\n\
+                "node.id={id}\nprocess.roles=broker{role}\nlisteners={listeners}\n\
                  controller.quorum.voters={voters}\nlog.dirs={first},{second}\n{SETTINGS}{settings}"
             );
             fs::write(self.file(id, "server.properties"), properties)?;
