@@ -56,12 +56,16 @@ mod flushes;
 mod full_disks;
 #[path = "cluster/full_ledger.rs"]
 mod full_ledger;
+#[path = "cluster/given_up.rs"]
+mod given_up;
 #[path = "cluster/group_limits.rs"]
 mod group_limits;
 #[path = "cluster/handover.rs"]
 mod handover;
 #[path = "cluster/hung_disks.rs"]
 mod hung_disks;
+#[path = "cluster/late_requests.rs"]
+mod late_requests;
 #[path = "cluster/levels.rs"]
 mod levels;
 #[path = "cluster/limits.rs"]
