@@ -83,25 +83,15 @@ spec:
   ports:
     - {name: clients, port: 9092}
 ---
-# A drain evicts one node at a time.
+# No pod is evicted while another one is down or stopping, be it a controller or a broker.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: kafka-controller
+  name: kafka
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: controller}
----
-# A drain evicts one node at a time.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: kafka-broker
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: broker}
+    matchLabels: {app.kubernetes.io/name: kafka}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -111,8 +101,10 @@ metadata:
 spec:
   serviceName: kafka-controllers
   replicas: 3
-  # A node becomes ready only with a quorum, so pods start in parallel. Updates still go one pod at a time.
+  # A node becomes ready only with a quorum, so pods start in parallel.
   podManagementPolicy: Parallel
+  # A rolling update of parallel pods would delete one while another is down. docs/install.md updates them by eviction.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: controller}
   template:
@@ -120,8 +112,8 @@ spec:
       labels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: controller}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9404"}
     spec:
-      # A controlled shutdown moves leaderships first. Kubernetes kills the node after this time.
-      terminationGracePeriodSeconds: 120
+      # Kubernetes kills the node after this time, even if the preStop hook still waits.
+      terminationGracePeriodSeconds: 86400
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -167,14 +159,26 @@ spec:
           ports:
             - {name: controller, containerPort: 9093}
             - {name: http, containerPort: 9404}
+          # A node that serves gets SIGTERM only when its partitions and the quorum can do without it.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    ask() { timeout 60 wget -q -O /dev/null "http://127.0.0.1:9404/$1"; }
+                    while ask readyz && ! ask can-stop; do sleep 2; done
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 1
             failureThreshold: 300
+            terminationGracePeriodSeconds: 120
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 120
           readinessProbe:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
@@ -203,8 +207,10 @@ spec:
   serviceName: kafka-brokers
   replicas: 3
   ordinals: {start: 100}
-  # A node becomes ready only with a quorum, so pods start in parallel. Updates still go one pod at a time.
+  # A node becomes ready only with a quorum, so pods start in parallel.
   podManagementPolicy: Parallel
+  # A rolling update of parallel pods would delete one while another is down. docs/install.md updates them by eviction.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: broker}
   template:
@@ -212,8 +218,8 @@ spec:
       labels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: broker}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9404"}
     spec:
-      # A controlled shutdown moves leaderships first. Kubernetes kills the node after this time.
-      terminationGracePeriodSeconds: 120
+      # Kubernetes kills the node after this time, even if the preStop hook still waits.
+      terminationGracePeriodSeconds: 86400
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -259,16 +265,28 @@ spec:
           ports:
             - {name: clients, containerPort: 9092}
             - {name: http, containerPort: 9404}
+          # A node that serves gets SIGTERM only when its partitions and the quorum can do without it.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    ask() { timeout 60 wget -q -O /dev/null "http://127.0.0.1:9404/$1"; }
+                    while ask readyz && ! ask can-stop; do sleep 2; done
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 1
             failureThreshold: 300
+            terminationGracePeriodSeconds: 120
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 120
           readinessProbe:
-            httpGet: {path: /readyz/in-sync, port: http}
+            httpGet: {path: /readyz, port: http}
             periodSeconds: 2
           resources:
             requests: {cpu: 500m, memory: 1Gi}

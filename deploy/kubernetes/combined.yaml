@@ -53,7 +53,7 @@ spec:
   ports:
     - {name: clients, port: 9092}
 ---
-# A drain evicts one node at a time.
+# No pod is evicted while another one is down or stopping.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -71,8 +71,10 @@ metadata:
 spec:
   serviceName: kafka-nodes
   replicas: 3
-  # A node becomes ready only with a quorum, so pods start in parallel. Updates still go one pod at a time.
+  # A node becomes ready only with a quorum, so pods start in parallel.
   podManagementPolicy: Parallel
+  # A rolling update of parallel pods would delete one while another is down. docs/install.md updates them by eviction.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: node}
   template:
@@ -80,8 +82,8 @@ spec:
       labels: {app.kubernetes.io/name: kafka, app.kubernetes.io/component: node}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "9404"}
     spec:
-      # A controlled shutdown moves leaderships first. Kubernetes kills the node after this time.
-      terminationGracePeriodSeconds: 120
+      # Kubernetes kills the node after this time, even if the preStop hook still waits.
+      terminationGracePeriodSeconds: 86400
       securityContext:
         runAsNonRoot: true
         runAsUser: 1000
@@ -128,16 +130,28 @@ spec:
             - {name: clients, containerPort: 9092}
             - {name: controller, containerPort: 9093}
             - {name: http, containerPort: 9404}
+          # A node that serves gets SIGTERM only when its partitions and the quorum can do without it.
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - |
+                    ask() { timeout 60 wget -q -O /dev/null "http://127.0.0.1:9404/$1"; }
+                    while ask readyz && ! ask can-stop; do sleep 2; done
           startupProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 1
             failureThreshold: 300
+            terminationGracePeriodSeconds: 120
           livenessProbe:
             httpGet: {path: /healthz, port: http}
             periodSeconds: 10
             failureThreshold: 6
+            terminationGracePeriodSeconds: 120
           readinessProbe:
-            httpGet: {path: /readyz/in-sync, port: http}
+            httpGet: {path: /readyz, port: http}
             periodSeconds: 2
           resources:
             requests: {cpu: 500m, memory: 1Gi}

@@ -174,9 +174,12 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     };
     expect(refusal == KAFKA_STORAGE_ERROR && taken > 10, || format!("{refusal} after {taken} batches"))?;
     wait_until(RECOVERED_MAX, "the full node to say so", || {
-        let ready = http_get(&http, "/readyz")?;
-        expect(ready.contains("503") && ready.contains("no room"), || ready)
+        let in_sync = http_get(&http, "/readyz/in-sync")?;
+        expect(in_sync.contains(" 503 ") && in_sync.contains("no room"), || in_sync)
     })?;
+    // Consumers and the operator's deletions have to reach a cluster whose disks are all full.
+    let ready = http_get(&http, "/readyz")?;
+    expect(ready.contains(" 200 ") && ready.contains("no room"), || ready)?;
     cluster.wait_until_said("the disk is full")?;
     // Replicated partitions continue on other brokers.
     let mut leader = 2;
@@ -201,8 +204,10 @@ fn full_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     // A deletion frees space, and the replica comes back.
     env.line(&format!("topics --bootstrap-server {servers} --delete --topic hog"))?.good()?;
     let took = cluster.wait_for_isr("shared", 3, RECOVERED_MAX)?;
-    let ready = http_get(&http, "/readyz")?;
-    expect(ready.contains("200"), || ready)?;
+    wait_until(RECOVERED_MAX, "the node to have room", || {
+        let in_sync = http_get(&http, "/readyz/in-sync")?;
+        expect(in_sync.contains(" 200 "), || in_sync)
+    })?;
     notes.push(format!("in sync again {} ms after a topic was deleted", took.as_millis()));
     cluster.stop_all(Duration::from_secs(20))?;
     cluster.done();
@@ -265,6 +270,8 @@ fn gone_among(env: &Env, notes: &mut Vec<String>, name: &str, others: Side) -> R
     }
     let ready = http_get(&http, "/readyz")?;
     expect(ready.contains("200") && ready.contains("log directories"), || format!("/readyz says {ready}"))?;
+    let in_sync = http_get(&http, "/readyz/in-sync")?;
+    expect(in_sync.contains(" 503 ") && in_sync.contains("offline"), || format!("/readyz/in-sync says {in_sync}"))?;
     let metrics = http_get(&http, "/metrics")?;
     expect(metrics.contains("zwirn_log_directories_offline 1"), || "no metric says so".to_owned())?;
     cluster.wait_until_said("log directory failed")?;

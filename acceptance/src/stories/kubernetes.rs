@@ -1,5 +1,6 @@
-//! Simulates Kubernetes with plain processes and the configuration of `deploy/kubernetes`. Names resolve late, a
-//! rolling update runs while clients write, and pods return with another address and their volume on another machine.
+//! Simulates Kubernetes with plain processes, and the configuration, the readiness probe and the preStop hook of
+//! `deploy/kubernetes`. Names resolve late, an update runs while clients write, and pods return with another address and their
+//! volume on another machine.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,6 +9,7 @@ use std::time::Duration;
 use super::disks::{Namespace, http_get, no_user_namespaces};
 use super::{Env, expect, wait_until};
 use crate::cluster::CLUSTER_ID;
+use crate::missing::require;
 use crate::ports::free_ports;
 use crate::process::{Follower, Running, finish};
 
@@ -29,14 +31,27 @@ struct Play<'a> {
     namespace: Namespace,
     /// The manifest's configuration, with ports that are free on this machine.
     properties: String,
+    /// The path of the readiness probe.
+    probe: String,
+    /// The script of the preStop hook.
+    hook: String,
     clients: u16,
     http: u16,
 }
 
 pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let manifest = std::fs::read_to_string(root.join("deploy/kubernetes/combined.yaml")).map_err(|e| e.to_string())?;
-    let mut properties = properties_of(&manifest).ok_or("the manifest has no server.properties")?;
+    let read = |name| std::fs::read_to_string(root.join("deploy/kubernetes").join(name)).map_err(|e| e.to_string());
+    let manifest = read("combined.yaml")?;
+    let (probe, hook) = rules_of(&manifest)?.pop().ok_or("combined.yaml has no StatefulSet")?;
+    let is_alike = rules_of(&read("apart.yaml")?)?.iter().all(|rules| (&rules.0, &rules.1) == (&probe, &hook));
+    expect(is_alike, || "apart.yaml has another probe or hook than combined.yaml".to_owned())?;
+    if let Err(missing) = require(&["busybox"]) {
+        env.skip_story(missing);
+        return Ok(());
+    }
+    let mut properties =
+        block_of(&manifest, "server.properties: |\n").ok_or("the manifest has no server.properties")?;
     let dir = env.stories.join(format!("kubernetes-{}", std::process::id()));
     std::fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     let files = ["hosts", "nsswitch.conf"].map(|name| dir.join(name));
@@ -51,7 +66,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     for (port, free) in [":9092", ":9093", ":9404"].iter().zip(&ports) {
         properties = properties.replace(port, &format!(":{free}"));
     }
-    let play = Play { env, dir, namespace, properties, clients: ports[0], http: ports[2] };
+    let play = Play { env, dir, namespace, properties, probe, hook, clients: ports[0], http: ports[2] };
     let told = play.tell(notes);
     if told.is_ok() && std::env::var_os("ZWIRN_STORIES_KEEP").is_none() {
         let _ = std::fs::remove_dir_all(&play.dir);
@@ -59,10 +74,26 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     told
 }
 
-/// Returns the content of the first ConfigMap.
-fn properties_of(manifest: &str) -> Option<String> {
-    let (_, rest) = manifest.split_once("  server.properties: |\n")?;
-    Some(rest.lines().map_while(|line| line.strip_prefix("    ")).map(|line| format!("{line}\n")).collect())
+/// Returns the indented text that follows the first `head`.
+fn block_of(manifest: &str, head: &str) -> Option<String> {
+    let (_, rest) = manifest.split_once(head)?;
+    let indent = &rest[..rest.len() - rest.trim_start().len()];
+    Some(rest.lines().map_while(|line| line.strip_prefix(indent)).map(|line| format!("{line}\n")).collect())
+}
+
+/// Returns the probe and the hook of each StatefulSet.
+fn rules_of(manifest: &str) -> Result<Vec<(String, String)>, String> {
+    let rules = |set: &str| {
+        // The story starts all pods at once, and stops them only by eviction.
+        for line in ["podManagementPolicy: Parallel", "updateStrategy: {type: OnDelete}"] {
+            expect(set.contains(line), || format!("a StatefulSet lacks `{line}`"))?;
+        }
+        let probe = block_of(set, "readinessProbe:\n").ok_or("a StatefulSet has no readiness probe")?;
+        let path = probe.split_once("path: ").and_then(|(_, rest)| rest.split(',').next()).unwrap_or_default();
+        let hook = block_of(set, "preStop:\n").and_then(|hook| block_of(&hook, "- |\n"));
+        Ok((path.to_owned(), hook.ok_or("a StatefulSet has no preStop hook")?))
+    };
+    manifest.split("\n---\n").filter(|object| object.contains("kind: StatefulSet")).map(rules).collect()
 }
 
 impl Play<'_> {
@@ -80,6 +111,8 @@ impl Play<'_> {
         }
         notes.push("three pods found each other once their names resolved".to_owned());
         let servers = format!("{}:{}", pods[0].host(), self.clients);
+        self.move_replicas(&pods, &servers)?;
+        notes.push("all stayed ready while each got a new replica".to_owned());
         self.tool(&["topics", "--bootstrap-server", &servers, "--create", "--topic", "orders"])?;
         let mut writer = self.namespace.command(&self.env.binary.to_string_lossy());
         writer.args(["verifiable-producer", "--bootstrap-server", &servers, "--topic", "orders", "--acks", "-1"]);
@@ -90,7 +123,8 @@ impl Play<'_> {
         writer.arg("--command-config").arg(&settings);
         let writer = Follower::start(writer, &self.dir.join("writer.log"))?;
         for at in (0..3).rev() {
-            self.replace(&mut pods, at)?;
+            let hook = self.start_hook(&pods[at])?;
+            self.replace(&mut pods, at, hook)?;
         }
         let said = writer.finish(READY_MAX)?;
         let count = |what: &str| said.iter().filter(|(_, line)| line.contains(what)).count();
@@ -106,12 +140,74 @@ impl Play<'_> {
         notes.push(format!(
             "every pod replaced, each elsewhere, while {RECORDS} records were written: none refused or lost"
         ));
+        self.delete_second_pod(&mut pods)?;
+        notes.push("a deleted pod served until the one that was down had caught up".to_owned());
         Ok(())
     }
 
-    /// Performs a rolling update. Each pod gets its grace period, a new machine and a new address, and the next follows
-    /// only when the readiness probe passes.
-    fn replace(&self, pods: &mut [Pod], at: usize) -> Result<(), String> {
+    /// Every broker gets a new replica, which it cannot copy while the story looks.
+    fn move_replicas(&self, pods: &[Pod], servers: &str) -> Result<(), String> {
+        let tool =
+            |line: &str| self.tool(&format!("{line} --bootstrap-server {servers}").split(' ').collect::<Vec<_>>());
+        tool("topics --create --topic moved --replica-assignment 0,1,2")?;
+        tool("producer-perf-test --topic moved --num-records 300 --record-size 100000 --throughput -1")?;
+        let moves =
+            [0, 1, 2].map(|at| format!(r#"{{"topic":"moved","partition":{at},"replicas":[{}]}}"#, (at + 1) % 3));
+        let plan = self.dir.join("plan.json");
+        std::fs::write(&plan, format!(r#"{{"version":1,"partitions":[{}]}}"#, moves.join(",")))
+            .map_err(|e| e.to_string())?;
+        let execute = ["reassign-partitions", "--bootstrap-server", servers, "--execute", "--throttle", "1000"];
+        self.tool(&[&execute[..], &["--reassignment-json-file", &plan.to_string_lossy()]].concat())?;
+        for pod in pods {
+            let describe = ["topics", "--bootstrap-server", &format!("{}:{}", pod.host(), self.clients), "--describe"];
+            let check_moves = || {
+                let said = self.tool(&describe)?;
+                expect(said.matches("Adding Replicas").count() == 3, || said)
+            };
+            wait_until(READY_MAX, "three moves", check_moves)?;
+            [&self.probe, "/readyz/in-sync"].into_iter().try_for_each(|path| self.ask(pod, path))?;
+            check_moves()?;
+        }
+        // A partition with one replica would hold its pod.
+        tool("topics --delete --topic moved").map(drop)
+    }
+
+    /// Pod 2 is deleted while pod 0 is down, which the disruption budget does not prevent. Its hook has to wait.
+    fn delete_second_pod(&self, pods: &mut [Pod]) -> Result<(), String> {
+        pods[0].child.0.kill().and_then(|()| pods[0].child.0.wait()).map_err(|e| e.to_string())?;
+        let mut hook = self.start_hook(&pods[2])?;
+        // Each question waits for the other voters, so the hook has had an answer by the last one.
+        for _ in 0..3 {
+            let said = self.ask(&pods[2], "/can-stop");
+            expect(said.is_err_and(|said| said.contains(" 503 ")), || "kafka-2 may stop without kafka-0".to_owned())?;
+        }
+        expect(matches!(hook.0.try_wait(), Ok(None)), || "the hook has ended while kafka-0 is down".to_owned())?;
+        pods[0] = self.start(0, pods[0].moves)?;
+        self.replace(pods, 2, hook)
+    }
+
+    /// The hook gets the programs of busybox, as in the image. Debian's build crashes on some options of GNU's wget.
+    fn start_hook(&self, pod: &Pod) -> Result<Running, String> {
+        let hook = self.hook.replace("127.0.0.1:9404", &self.http_address(pod));
+        let mut command = Command::new("sh");
+        let script = format!(r#"mkdir -p "$0" && busybox --install -s "$0" && PATH="$0" && {{ {hook} }}"#);
+        command.arg("-c").arg(script).arg(self.dir.join("busybox")).env_remove("http_proxy");
+        command.stdin(Stdio::null()).stderr(Stdio::null()).spawn().map(Running).map_err(|e| e.to_string())
+    }
+
+    /// Stops a pod once its hook has ended, and starts it on a new machine with a new address. The disruption budget allows the
+    /// next eviction as soon as the pod is ready, even if its replicas are still behind.
+    fn replace(&self, pods: &mut [Pod], at: usize, mut hook: Running) -> Result<(), String> {
+        wait_until(READY_MAX, &format!("the hook of {}", pods[at].name()), || {
+            expect(matches!(hook.0.try_wait(), Ok(Some(_))), || "it waits".to_owned())
+        })?;
+        // Clients would hide a violation by retrying.
+        let itself = format!("{}:{}", pods[at].host(), self.clients);
+        let described = self.tool(&["topics", "--bootstrap-server", &itself, "--describe", "--topic", "orders"])?;
+        let isr =
+            described.split_once("Isr: ").and_then(|(_, rest)| rest.split_whitespace().next()).unwrap_or_default();
+        let others = isr.split(',').filter(|id| *id != at.to_string()).count();
+        expect(others == 2, || format!("{} gets SIGTERM although it is needed: {described}", pods[at].name()))?;
         let pid = pods[at].child.0.id().to_string();
         let sent = Command::new("kill").args(["-TERM", &pid]).status();
         expect(sent.is_ok_and(|status| status.success()), || "no signal".to_owned())?;
@@ -127,12 +223,7 @@ impl Play<'_> {
         std::fs::remove_dir_all(&from).map_err(|e| e.to_string())?;
         pods[at] = self.start(index, moves + 1)?;
         self.publish(pods)?;
-        self.wait_ready(&pods[at])?;
-        // The next pod may stop only now. Clients would hide a violation by retrying.
-        let itself = format!("{}:{}", pods[at].host(), self.clients);
-        let late = ["topics", "--bootstrap-server", &itself, "--describe", "--under-replicated-partitions"];
-        let late = self.tool(&late)?;
-        expect(late.trim().is_empty(), || format!("{} is ready, but not in sync: {late}", pods[at].name()))
+        self.wait_ready(&pods[at])
     }
 
     fn volume(&self, index: usize, moves: usize) -> PathBuf {
@@ -176,18 +267,23 @@ impl Play<'_> {
     fn publish(&self, pods: &[Pod]) -> Result<(), String> {
         let mut hosts = "127.0.0.1 localhost\n".to_owned();
         for pod in pods {
-            hosts += &format!("{} {} {}.kafka-nodes\n", address(pod.index, pod.moves), pod.host(), pod.name());
+            hosts += &format!("{} {} {}.kafka-nodes\n", pod.address(), pod.host(), pod.name());
         }
         std::fs::write(self.dir.join("hosts"), hosts).map_err(|e| e.to_string())
     }
 
     fn wait_ready(&self, pod: &Pod) -> Result<(), String> {
-        let probed = format!("{}:{}", address(pod.index, pod.moves), self.http);
-        wait_until(READY_MAX, &format!("{} to be ready", pod.name()), || {
-            let said = http_get(&probed, "/readyz/in-sync")?;
-            expect(said.contains(" 200 "), || said)
-        })
-        .map(drop)
+        wait_until(READY_MAX, &format!("{} to be ready", pod.name()), || self.ask(pod, &self.probe)).map(drop)
+    }
+
+    /// Any status but 200 is an error.
+    fn ask(&self, pod: &Pod, path: &str) -> Result<(), String> {
+        let said = http_get(&self.http_address(pod), path)?;
+        expect(said.contains(" 200 "), || format!("{path} of {} says {said}", pod.name()))
+    }
+
+    fn http_address(&self, pod: &Pod) -> String {
+        format!("{}:{}", pod.address(), self.http)
     }
 
     fn tool(&self, args: &[&str]) -> Result<String, String> {
@@ -200,6 +296,10 @@ impl Play<'_> {
 impl Pod {
     fn name(&self) -> String {
         format!("kafka-{}", self.index)
+    }
+
+    fn address(&self) -> String {
+        address(self.index, self.moves)
     }
 
     fn host(&self) -> String {

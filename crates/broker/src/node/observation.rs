@@ -48,6 +48,23 @@ impl Node {
         }
     }
 
+    /// Counts this broker's replicas that are offline or not in their ISR. One that a reassignment is adding does not count,
+    /// because its partition still has all its former replicas.
+    pub fn replicas_behind(&self) -> usize {
+        let node = self.config.node_id;
+        let mut count = 0;
+        for topic in self.image.topics.values() {
+            for (number, partition) in &topic.partitions {
+                if partition.replicas.contains(&node) && !partition.adding.contains(&node) {
+                    // The ISR lists an offline replica until the controller has heard of it.
+                    let is_offline = self.replicas.is_offline(PartitionKey::new(topic.id, *number));
+                    count += usize::from(is_offline || !partition.isr.contains(&node));
+                }
+            }
+        }
+        count
+    }
+
     /// A broker that is cut off stays sure of its roles only while all other brokers answer, and none knows of a successor.
     fn may_be_replaced(&self) -> bool {
         let (world, monitors) = (world!(self, self.recorder.last_turn()), self.peers.monitors());

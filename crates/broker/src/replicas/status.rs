@@ -56,6 +56,10 @@ impl Replicas {
         }
     }
 
+    pub fn is_offline(&self, key: PartitionKey) -> bool {
+        self.table.is_offline(key)
+    }
+
     pub fn sizes(&self) -> ReplicaSizes<'_> {
         let (mut sizes, mut by_index) = (ReplicaSizes::default(), BTreeMap::<usize, u64>::new());
         for (key, replica) in self.table.iter() {

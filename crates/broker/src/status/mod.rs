@@ -356,11 +356,6 @@ pub struct PartitionStatus {
 }
 
 impl BrokerStatus {
-    /// Replicas of this broker that are not in the ISR of their partition.
-    pub fn behind(&self, node_id: i32) -> usize {
-        self.partitions.iter().filter(|partition| !partition.isr.contains(&node_id)).count()
-    }
-
     /// Whether all directories reject produced records.
     pub fn is_full(&self) -> bool {
         !self.dirs.is_empty() && self.dirs.iter().all(|dir| dir.is_full)

@@ -52,7 +52,7 @@ pub type HandoffSink = Box<dyn Fn(Handoff) + Send>;
 pub enum Route {
     Health,
     Ready,
-    /// Like `Ready`, but all replicas must also be in sync. A rolling restart waits for this before it stops the next node.
+    /// Like `Ready`, but the replicas must also be in sync. A script for rolling restarts waits for this before it stops the next node.
     InSync,
     /// Like `Ready`, with the status that Strimzi's probe expects.
     StrimziReady,

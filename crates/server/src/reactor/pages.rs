@@ -13,21 +13,25 @@ use crate::metrics::{self, Facts, Growth, IdleTime, ListenerFacts, Names, Proces
 use crate::secured::TlsContexts;
 use crate::workers::{Job, Workers};
 
-/// Reports whether the node serves clients.
-fn readiness(status: &NodeStatus, is_stopping: bool, route: Route) -> Reply {
+/// Reports whether the node serves clients. A load balancer drops a node that is not ready, so a state that all brokers can
+/// have at once while they serve, such as a full disk, only changes the text. `behind` counts the replicas that the route waits for.
+fn readiness(status: &NodeStatus, is_stopping: bool, route: Route, behind: usize) -> Reply {
     match &status.broker {
         _ if is_stopping => Reply::text(503, "shutting down\n"),
-        Some(broker) if broker.is_full() => {
-            let dirs: Vec<_> = broker.dirs.iter().map(|dir| dir.path.display().to_string()).collect();
-            let text = "no room for records until topics are deleted or retention has run";
-            Reply::text(503, format!("{}: {text}\n", dirs.join(", ")))
-        }
-        Some(broker) if status.is_ready() && route == Route::InSync && broker.behind(status.node_id) > 0 => {
-            let count = broker.behind(status.node_id);
-            Reply::text(503, format!("{count} replicas here are not in sync yet\n"))
-        }
         // Strimzi's probe expects 204, and Kubernetes accepts any 2xx.
         _ if status.is_ready() && route == Route::StrimziReady => Reply::text(204, ""),
+        Some(broker) if status.is_ready() && broker.is_full() => {
+            let dirs: Vec<_> = broker.dirs.iter().map(|dir| dir.path.display().to_string()).collect();
+            let text =
+                format!("no room for records in {} until topics are deleted or retention has run", dirs.join(", "));
+            match route {
+                Route::InSync => Reply::text(503, format!("there is {text}\n")),
+                _ => Reply::text(200, format!("ready, but there is {text}\n")),
+            }
+        }
+        _ if status.is_ready() && behind > 0 => {
+            Reply::text(503, format!("{behind} replicas here are offline or not in sync yet\n"))
+        }
         _ if status.is_ready() && status.health.has_lost_controller => {
             Reply::text(200, "ready, but no controller answers this broker\n")
         }
@@ -106,7 +110,11 @@ impl Pages {
             match route {
                 Route::Health => self.reply(route, Reply::text(200, "ok\n")),
                 Route::Ready | Route::InSync | Route::StrimziReady => {
-                    self.reply(route, readiness(&cx.node.status(), sources.lifecycle.is_shutting_down(), route));
+                    let behind = if route == Route::InSync { cx.node.replicas_behind() } else { 0 };
+                    self.reply(
+                        route,
+                        readiness(&cx.node.status(), sources.lifecycle.is_shutting_down(), route, behind),
+                    );
                 }
                 // The status is 200 if an orchestrator may restart this node now.
                 Route::CanStop(audience) => match cx.node.can_stop(clock::now()) {
