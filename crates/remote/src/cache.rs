@@ -2,7 +2,7 @@
 //!
 //! The least recently used entry leaves first, with two exceptions. A block that its reader has finished leaves before
 //! the entries that are still in use, because readers that catch up would otherwise evict each other's current blocks. A manifest
-//! outlasts many blocks.
+//! outlasts many blocks. Entries that nobody uses leave even if there is room, because only the broker that deletes a segment forgets it.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -58,6 +58,8 @@ struct State {
     /// The clock counts the bytes that were ever inserted. An entry is idle after `bytes_max` of them.
     clock: i128,
     serial: u64,
+    /// The serial number at the last [`Cache::drop_unused`].
+    swept_serial: u64,
 }
 
 struct Entry {
@@ -153,6 +155,15 @@ impl Cache {
         state.loads.retain(|key, _| !is_match(key));
         let keys: Vec<CacheKey> = state.entries.keys().copied().filter(is_match).collect();
         keys.iter().for_each(|key| state.remove(key));
+    }
+
+    /// Drops the entries that were not used since the previous call.
+    pub fn drop_unused(&self) {
+        let mut state = self.lock();
+        let unused = state.order.iter().filter(|((_, serial), _)| *serial <= state.swept_serial);
+        let keys: Vec<CacheKey> = unused.map(|(_, key)| *key).collect();
+        keys.iter().for_each(|key| state.remove(key));
+        state.swept_serial = state.serial;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

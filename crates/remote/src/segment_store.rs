@@ -232,6 +232,11 @@ impl SegmentStore {
         self.store.counts()
     }
 
+    /// Drops from the cache what was not used since the previous call.
+    pub fn drop_unused(&self) {
+        self.cache.drop_unused();
+    }
+
     pub fn cached_bytes(&self) -> usize {
         self.cache.bytes()
     }

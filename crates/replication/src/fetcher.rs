@@ -12,6 +12,7 @@ use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::records::Batches;
 use protocol::time::Now;
+use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 use crate::fetch_window::FetchWindow;
@@ -150,6 +151,11 @@ impl Fetcher {
 
     pub fn is_empty(&self) -> bool {
         self.wanted.is_empty()
+    }
+
+    /// Whether a later request will remove partitions of this topic from the session.
+    pub fn has_to_forget(&self, topic: Uuid) -> bool {
+        self.leaving.range(PartitionKey::topic_range(topic)).next().is_some()
     }
 
     pub fn is_in_flight(&self) -> bool {

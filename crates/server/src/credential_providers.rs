@@ -111,10 +111,6 @@ impl CredentialProviders {
         self.clients = kept(&self.clients, clients);
     }
 
-    pub fn are_needed(&self) -> bool {
-        !self.servers.is_empty() || !self.clients.is_empty()
-    }
-
     pub fn server_step(&mut self, conn: ConnId, of: (String, Mechanism), message: Vec<u8>) -> Option<ServerStep> {
         Some(ServerStep { server: self.servers.get(&of)?.clone(), exchange: self.by_clients.remove(&conn), message })
     }

@@ -93,10 +93,6 @@ impl Dials {
         std::mem::take(&mut self.lookups)
     }
 
-    pub fn slow_lookups(&self, now_ms: i64) -> usize {
-        self.names.slow_lookups(now_ms)
-    }
-
     /// Continues the links that wait for this host. `addresses` is empty if the lookup failed.
     pub fn resolved(&mut self, host: &str, addresses: Vec<SocketAddr>, now_ms: i64) -> Vec<(LinkId, DialStep)> {
         self.now_ms = now_ms;
@@ -215,7 +211,6 @@ mod tests {
             test.dials.abandon(LinkId(link), now_ms + 2_000);
         }
         assert_eq!(test.dials.take_lookups(), [HOST], "the attempts share one lookup");
-        assert_eq!(test.dials.slow_lookups(4_000), 1);
         assert!(test.answer(&[1], 5_000).is_empty());
         assert_eq!(test.begin(3, 5_100), Some(1));
         assert_eq!(test.dials.take_lookups(), [HOST], "the answer is renewed in the background");

@@ -85,10 +85,6 @@ impl NameCache {
         }
     }
 
-    pub fn slow_lookups(&self, now_ms: i64) -> usize {
-        self.names.values().filter(|entry| entry.has_slow_lookup(now_ms)).count()
-    }
-
     pub fn remove_unused(&mut self, now_ms: i64) {
         self.names.retain(|_, entry| entry.lookup_since_ms.is_some() || now_ms - entry.used_ms < UNUSED_MS);
     }

@@ -1,11 +1,11 @@
 //! Worker threads for jobs that block or take long, such as name lookups, handshakes and compaction. Results
 //! return through the loop's waker.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::hash::RandomState;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -23,18 +23,16 @@ use crate::disk_threads::DiskThreads;
 use crate::http::Audience;
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
-use crate::platform;
-use crate::remote_threads::RemoteThreads;
 use crate::secured::{KeyReload, NewKeys, ReloadedKeys};
 use crate::sockets::listen_at;
+use crate::thread_pool::{Priority, ThreadPool};
 
-/// Lookups have their own threads, so that a silent name server does not delay an fsync.
-const RESOLVERS: usize = 2;
-/// Each slow lookup adds a thread up to this number, so that it does not delay the lookups of other names.
-const RESOLVERS_MAX: usize = 16;
+/// Lookups have their own threads, so that a silent name server delays neither an fsync nor the lookups of other names.
+const RESOLVERS: usize = 16;
 /// Handshakes have their own threads, because they use the CPU and many clients make a long queue.
 const HANDSHAKERS: usize = 2;
-pub const BACKGROUND_NICE: i32 = 5;
+/// The node limits how many of these jobs run at once, so none waits for a thread.
+const ONE_FOR_EACH_JOB: usize = usize::MAX;
 /// Incoming and outgoing logins each have their own threads, so that a slow token endpoint does not block clients'
 /// logins.
 const LOGIN_THREADS: usize = 2;
@@ -68,32 +66,24 @@ pub enum JobResult {
     LoginProduced { id: WorkId, link: LinkId, exchange: Option<ClientExchange>, next: Result<Option<Vec<u8>>, String> },
 }
 
-/// Nothing joins the threads, so that a hanging flush cannot keep the node from stopping.
 pub struct Workers {
     pub disks: Arc<DiskThreads>,
-    remote: Arc<RemoteThreads>,
-    names: Arc<Queue>,
-    handshakes: Arc<Queue>,
-    pages: Arc<Queue>,
-    validations: Arc<Queue>,
-    large_batches: Arc<Queue>,
-    patterns: Arc<Queue>,
-    cleanings: Arc<Queue>,
-    server_logins: Arc<Queue>,
-    client_logins: Arc<Queue>,
-    has_login_threads: bool,
+    remote: Pool,
+    names: Pool,
+    handshakes: Pool,
+    pages: Pool,
+    validations: Pool,
+    large_batches: Pool,
+    patterns: Pool,
+    cleanings: Pool,
+    server_logins: Pool,
+    client_logins: Pool,
     results: Arc<Results>,
-    resolvers: usize,
-    cleaners: usize,
     throttle: Arc<CleanerThrottle>,
 }
 
-/// The submitters bound the queues: one cleaning per log, one lookup per name, and a few handshakes and logins.
-#[derive(Default)]
-struct Queue {
-    jobs: Mutex<VecDeque<Job>>,
-    wanted: Condvar,
-}
+/// The queues have one cleaning per log, one lookup per name, and a few handshakes and logins.
+type Pool = Arc<ThreadPool<Job>>;
 
 pub struct Results {
     done: Mutex<Vec<JobResult>>,
@@ -103,81 +93,29 @@ pub struct Results {
 impl Workers {
     pub fn start(waker: Arc<Waker>, config: &NodeConfig) -> io::Result<Workers> {
         let results = Arc::new(Results { done: Mutex::new(Vec::new()), waker });
-        let queue = Arc::<Queue>::default;
         let throttle = Arc::new(CleanerThrottle::new(config.log_cleaner_io_max_bytes_per_second));
         let dirs = config.log_dirs.iter().chain([&config.metadata_log_dir]).cloned().collect();
-        let mut workers = Workers {
+        let pool = |name: &str, threads_max, priority| {
+            let (results, throttle) = (results.clone(), throttle.clone());
+            ThreadPool::new(name.to_owned(), threads_max, priority, move |job: Job| results.put(job.run(&throttle)))
+        };
+        // Established connections take precedence over handshakes, metrics scrapes, patterns and remote storage. Most nodes have
+        // neither a store nor OAuth or Kerberos logins, so those pools keep no thread.
+        Ok(Workers {
             disks: DiskThreads::new(dirs, results.clone()),
-            remote: RemoteThreads::new(results.clone()),
-            names: queue(),
-            handshakes: queue(),
-            pages: queue(),
-            validations: queue(),
-            large_batches: queue(),
-            patterns: queue(),
-            cleanings: queue(),
-            server_logins: queue(),
-            client_logins: queue(),
-            has_login_threads: false,
+            remote: pool("remote-storage", ONE_FOR_EACH_JOB, Priority::Background),
+            names: pool("resolver", RESOLVERS, Priority::Normal).keep_thread()?,
+            handshakes: pool("handshakes", HANDSHAKERS, Priority::Background).keep_thread()?,
+            pages: pool("metrics", 1, Priority::Background).keep_thread()?,
+            validations: pool("validation", broker::VALIDATION_WORKERS, Priority::Normal).keep_thread()?,
+            large_batches: pool("large-batches", 1, Priority::Normal).keep_thread()?,
+            patterns: pool("patterns", 1, Priority::Background).keep_thread()?,
+            cleanings: pool("cleaner", ONE_FOR_EACH_JOB, Priority::Normal).keep_thread()?,
+            server_logins: pool("sasl-server", LOGIN_THREADS, Priority::Normal),
+            client_logins: pool("sasl-client", LOGIN_THREADS, Priority::Normal),
             results,
-            resolvers: 0,
-            cleaners: 0,
             throttle,
-        };
-        workers.want_resolvers(0)?;
-        for at in 0..HANDSHAKERS {
-            workers.spawn(&workers.handshakes, format!("handshakes-{at}"))?;
-        }
-        workers.spawn(&workers.pages, "metrics".to_owned())?;
-        for at in 0..broker::VALIDATION_WORKERS {
-            workers.spawn(&workers.validations, format!("validation-{at}"))?;
-        }
-        workers.spawn(&workers.large_batches, "large-batches".to_owned())?;
-        workers.spawn(&workers.patterns, "patterns".to_owned())?;
-        workers.want_cleaners(config.log_cleaner_threads.max(0) as usize)?;
-        Ok(workers)
-    }
-
-    fn spawn(&self, queue: &Arc<Queue>, name: String) -> io::Result<()> {
-        let (queue, results, throttle) = (queue.clone(), self.results.clone(), self.throttle.clone());
-        let is_background =
-            [&self.handshakes, &self.pages, &self.patterns].into_iter().any(|of| Arc::ptr_eq(&queue, of));
-        let work = move || {
-            // Established connections take precedence over handshakes, metrics scrapes and patterns.
-            if is_background {
-                platform::lower_thread_priority(BACKGROUND_NICE);
-            }
-            while results.put(queue.take().run(&throttle)) {}
-        };
-        thread::Builder::new().name(name).spawn(work).map(drop)
-    }
-
-    pub fn want_resolvers(&mut self, slow_lookups: usize) -> io::Result<()> {
-        while self.resolvers < (RESOLVERS + slow_lookups).min(RESOLVERS_MAX) {
-            self.spawn(&self.names, format!("resolver-{}", self.resolvers))?;
-            self.resolvers += 1;
-        }
-        Ok(())
-    }
-
-    /// Starts cleaners until there are `count`. Surplus ones stay idle.
-    pub fn want_cleaners(&mut self, count: usize) -> io::Result<()> {
-        while self.cleaners < count {
-            self.spawn(&self.cleanings, format!("cleaner-{}", self.cleaners))?;
-            self.cleaners += 1;
-        }
-        Ok(())
-    }
-
-    /// Starts the threads for OAuth and Kerberos logins, which most nodes do not need.
-    pub fn start_login_threads(&mut self) -> io::Result<()> {
-        if !std::mem::replace(&mut self.has_login_threads, true) {
-            for at in 0..LOGIN_THREADS {
-                self.spawn(&self.server_logins, format!("sasl-server-{at}"))?;
-                self.spawn(&self.client_logins, format!("sasl-client-{at}"))?;
-            }
-        }
-        Ok(())
+        })
     }
 
     /// The new rate also applies to running cleanings.
@@ -186,16 +124,8 @@ impl Workers {
     }
 
     pub fn submit(&self, job: Job) {
-        let job = match job {
-            Job::Node { id, job: job @ broker::Job::Remote(..) } => match self.remote.submit(id, job) {
-                Ok(()) => return,
-                Err(job) => Job::Node { id, job: *job },
-            },
-            job => job,
-        };
-        let queue = match job {
-            // The process cannot start another thread. This one has the least urgent work.
-            Job::Node { job: broker::Job::Remote(..), .. } => &self.pages,
+        let pool = match job {
+            Job::Node { job: broker::Job::Remote(..), .. } => &self.remote,
             Job::Node { job: broker::Job::Clean(_), .. } => &self.cleanings,
             Job::Node { job: broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_), .. } => &self.handshakes,
             Job::Node { job: broker::Job::Validate(ref work), .. } if !work.is_large() => &self.validations,
@@ -212,24 +142,14 @@ impl Workers {
             Job::VerifyLogin { .. } => &self.server_logins,
             Job::ProduceLogin { .. } => &self.client_logins,
         };
-        queue.jobs.lock().expect("no worker panics with the lock").push_back(job);
-        queue.wanted.notify_one();
+        // If the process cannot start another thread, the job goes to the one with the least urgent work.
+        if let Err(refused) = pool.submit(job) {
+            assert!(self.pages.submit(refused.0).is_ok(), "that pool keeps its thread");
+        }
     }
 
     pub fn take_results(&self) -> Vec<JobResult> {
         std::mem::take(&mut *self.results.done.lock().expect("no worker panics with the lock"))
-    }
-}
-
-impl Queue {
-    fn take(&self) -> Job {
-        let mut jobs = self.jobs.lock().expect("no worker panics with the lock");
-        loop {
-            match jobs.pop_front() {
-                Some(job) => return job,
-                None => jobs = self.wanted.wait(jobs).expect("no worker panics with the lock"),
-            }
-        }
     }
 }
 
@@ -293,14 +213,15 @@ impl Job {
 }
 
 impl Results {
-    /// Returns whether the loop still takes results.
-    pub fn put(&self, done: JobResult) -> bool {
+    pub fn put(&self, done: JobResult) {
         let mut all = self.done.lock().expect("no worker panics with the lock");
         let is_first = all.is_empty();
         all.push(done);
         drop(all);
-        // One wake-up covers all results that arrive before the loop takes them.
-        !is_first || self.waker.wake().is_ok()
+        // One wake-up covers all results that arrive before the loop takes them. It fails only if the loop has ended.
+        if is_first {
+            let _ = self.waker.wake();
+        }
     }
 }
 

@@ -18,6 +18,8 @@ use crate::status::{DiskSamples, LedSegments, TieredTopicStatus, TieringStatus};
 use crate::world::World;
 
 const SAMPLE_MS: i64 = 10_000;
+/// A cached block stays at least this long after its last use, which is a consumer's default `max.poll.interval.ms`.
+const CACHE_SWEEP_MS: i64 = 300_000;
 /// A store may be unavailable for this long without a report. Its other faults do not pass by themselves.
 const BLIP_MS: i64 = 5_000;
 /// Reading a partition's metadata from the start normally takes less.
@@ -67,6 +69,8 @@ pub(super) fn observe(entry: &mut Entry, duty: &Duty<'_>, waits_for: Option<Task
 #[derive(Default)]
 pub(super) struct Monitor {
     sample_ms: i64,
+    /// When the store next drops the unused entries of its cache.
+    sweep_ms: i64,
     /// The free space since the copies got stuck. Earlier samples would hide the growth.
     disks: DiskSamples,
     /// The due bytes at the last samples, while copies wait for the quota.
@@ -313,6 +317,10 @@ impl RemoteLogs {
             return self.monitor.sample_ms;
         }
         self.counters.forget(|key| self.partitions.contains_key(key), |id| world.image.topics.contains_key(id));
+        if now_ms >= self.monitor.sweep_ms {
+            self.monitor.sweep_ms = now_ms + CACHE_SWEEP_MS;
+            self.store.iter().for_each(|store| store.drop_unused());
+        }
         let summaries =
             self.partitions.values().filter(|of| of.was_leader).filter_map(|of| of.observation.summary.as_ref());
         self.monitor.sample_quota(summaries.map(|summary| summary.due.bytes).sum(), now_ms);

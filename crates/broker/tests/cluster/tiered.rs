@@ -8,6 +8,7 @@ use protocol::messages::alter_partition_reassignments_request::{ReassignablePart
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::records::ControlRecordType;
 use remote::mem::FaultMode;
+use remote::{Format, SegmentStore};
 use tiering::MetadataRecord;
 
 use super::*;
@@ -185,6 +186,23 @@ fn old_records_are_read_from_the_store_by_offset_and_by_time_and_after_restarts(
     cluster.await_local_start(topic, 20);
     times.into_iter().for_each(|(time, offset)| assert_eq!(cluster.offset(topic, time), Ok(offset)));
     assert!((1..=3).all(|id| cluster.members[&id].disk.files_with(Path::new("/data/t-0"), "zwirn-damage").is_empty()));
+}
+
+#[test]
+fn the_cache_keeps_what_is_read_and_drops_the_rest() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    let leader = cluster.leader(topic);
+    let store = Arc::new(SegmentStore::new(cluster.store.clone(), Format::default(), 1 << 20));
+    cluster.node(leader).unwrap().set_remote_store(store.clone());
+    for _ in 0..2 {
+        assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+        let bytes = store.cached_bytes();
+        assert!(bytes > 0);
+        cluster.run(240_000);
+        assert_eq!(store.cached_bytes(), bytes);
+    }
+    cluster.run(400_000);
+    assert_eq!(store.cached_bytes(), 0);
 }
 
 #[test]

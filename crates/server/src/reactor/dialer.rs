@@ -48,16 +48,13 @@ impl Dialer {
         }
     }
 
-    pub fn housekeeping(&mut self, cx: &mut Context, workers: &mut Workers, now: Now) {
+    pub fn housekeeping(&mut self, cx: &mut Context, now: Now) {
         if let Some(error) = self.dials.socket_error.take() {
             cx.report_if_out_of_descriptors(&error, "connect to other nodes");
         }
         for link in self.dials.expire(now.mono_ms) {
             self.disconnect(cx, link, now.mono_ms);
             cx.node.link_down(link, false, now);
-        }
-        if let Err(error) = workers.want_resolvers(self.dials.slow_lookups(now.mono_ms)) {
-            tracing::debug!(%error, "the node cannot start another resolver thread");
         }
     }
 

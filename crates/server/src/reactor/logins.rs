@@ -1,6 +1,5 @@
 //! Hands login steps that may block on an external service to the workers.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use broker::{ConnId, LinkId, LoginQueue, Output, WorkId};
@@ -29,18 +28,12 @@ pub struct Logins {
 }
 
 impl Logins {
-    pub fn start(providers: CredentialProviders, workers: &mut Workers) -> io::Result<Logins> {
-        if providers.are_needed() {
-            workers.start_login_threads()?;
-        }
-        Ok(Logins { providers, waiting: LoginQueue::default(), at_work: 0, complaints: Complaints::default() })
+    pub fn new(providers: CredentialProviders) -> Logins {
+        Logins { providers, waiting: LoginQueue::default(), at_work: 0, complaints: Complaints::default() }
     }
 
-    pub fn follow_config(&mut self, config: &NodeConfig, workers: &mut Workers) {
+    pub fn follow_config(&mut self, config: &NodeConfig) {
         self.providers.follow(config);
-        if let Some(Err(error)) = self.providers.are_needed().then(|| workers.start_login_threads()) {
-            tracing::error!(%error, "the node cannot start a thread for logins");
-        }
     }
 
     pub fn on_closed(&mut self, peer: IpAddr, conn: ConnId) {

@@ -58,12 +58,7 @@ pub struct Services {
 }
 
 impl Services {
-    pub fn start(
-        cx: &mut Context,
-        resources: Resources,
-        mut workers: Workers,
-        waker: Arc<Waker>,
-    ) -> io::Result<Services> {
+    pub fn start(cx: &mut Context, resources: Resources, workers: Workers, waker: Arc<Waker>) -> io::Result<Services> {
         let Resources { config, listeners, http, names, keys, providers, mut signals, supervisor, started_ms } =
             resources;
         signals.register(cx.poll.registry(), SIGNALS)?;
@@ -73,7 +68,7 @@ impl Services {
             acceptor: Acceptor::new(cx, config.clone(), listeners, started_ms)?,
             dialer: Dialer::default(),
             handshaker: Handshaker::new(keys),
-            logins: Logins::start(providers, &mut workers)?,
+            logins: Logins::new(providers),
             pages: Pages::new(http, names),
             lifecycle: Lifecycle::new(signals, supervisor, started_ms),
             has_node_stopped: false,
@@ -128,7 +123,7 @@ impl Services {
         denial_limit::poll(now.mono_ms);
         self.handshaker.housekeeping(cx, &self.config, &self.workers, now);
         self.route_handshake_outcomes(cx);
-        self.dialer.housekeeping(cx, &mut self.workers, now);
+        self.dialer.housekeeping(cx, now);
     }
 
     pub fn connect(&mut self, cx: &mut Context, link: LinkId, target: Target) {
@@ -240,11 +235,8 @@ impl Services {
 
     fn follow_config(&mut self, config: Arc<NodeConfig>) {
         self.workers.set_cleaner_rate(config.log_cleaner_io_max_bytes_per_second);
-        if let Err(error) = self.workers.want_cleaners(config.log_cleaner_threads.max(0) as usize) {
-            tracing::error!(%error, "log.cleaner.threads: the node cannot start another thread");
-        }
         self.handshaker.follow_config(&config, &self.workers, self.lifecycle.is_starting());
-        self.logins.follow_config(&config, &mut self.workers);
+        self.logins.follow_config(&config);
         self.acceptor.follow_config(config.clone(), &self.workers);
         self.pages.follow(http_settings(&config, self.handshaker.keys()));
         self.config = config;

@@ -156,8 +156,14 @@ impl Fetchers {
         table: &mut ReplicaTable,
     ) {
         self.detach_source(key, table);
-        let Some(partition) = table.partition_mut(key) else { return };
-        let broker = self.sources.add(route, key.topic_id, &partition.topic);
+        let Some(name) = table.partition(key).map(|partition| partition.topic.clone()) else { return };
+        let is_used = |topic| {
+            table.of_topic(topic).next().is_some()
+                || table.lent().any(|(key, _)| key.topic_id == topic)
+                || self.all.values().any(|fetcher| fetcher.lock().has_to_forget(topic))
+        };
+        let broker = self.sources.add(route, key.topic_id, &name, is_used);
+        let partition = table.partition_mut(key).expect("it had a name");
         partition.replace_source(Some(Box::new(SourceFetch { broker, ..fetch })));
         self.sync(key, table);
         self.fetcher_of(broker, key).into_iter().for_each(Fetcher::renew_session);

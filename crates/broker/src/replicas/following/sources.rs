@@ -32,7 +32,7 @@ pub(super) struct SourceBroker {
     pub peer: Peer,
     pub limits: Limits,
     pub interval_ms: i64,
-    /// The name and the source's id of each local topic. A deleted topic stays, because the session has to forget it.
+    /// The name and the source's id of each local topic. A deleted topic stays until the session has forgotten it.
     topics: BTreeMap<Uuid, (String, Uuid)>,
     local_ids: BTreeMap<Uuid, Uuid>,
 }
@@ -51,7 +51,8 @@ impl SourceBrokers {
         is_source(id).then(|| &self.0[(-2 - id.0) as usize])
     }
 
-    pub fn add(&mut self, route: SourceRoute, local_id: Uuid, name: &str) -> NodeId {
+    /// `is_used` tells whether a request may still name a local topic.
+    pub fn add(&mut self, route: SourceRoute, local_id: Uuid, name: &str, is_used: impl Fn(Uuid) -> bool) -> NodeId {
         let SourceRoute { peer, limits, interval_ms, topic_id } = route;
         let at = self.0.iter().position(|broker| broker.peer == peer).unwrap_or(self.0.len());
         if at == self.0.len() {
@@ -65,6 +66,12 @@ impl SourceBrokers {
         }
         let broker = &mut self.0[at];
         (broker.limits, broker.interval_ms) = (limits, interval_ms);
+        // The search is linear, so it runs only when the map has doubled.
+        if !broker.topics.contains_key(&local_id) && broker.topics.len().is_power_of_two() {
+            broker.topics.retain(|id, _| is_used(*id));
+            // All topics of a source without ids share the zero.
+            broker.local_ids.retain(|source_id, id| source_id.is_zero() || broker.topics.contains_key(id));
+        }
         broker.topics.insert(local_id, (name.to_owned(), topic_id));
         broker.local_ids.insert(topic_id, local_id);
         NodeId(-2 - at as i32)
@@ -145,5 +152,26 @@ impl ResponseHandler<'_> {
     fn halt(&self, key: PartitionKey, halt: Halt, world: &World<'_>) -> FetcherOutcome {
         self.notices.push(Notice::Outcome(Outcome::SourceHalted(key, halt)));
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::links::Purpose;
+
+    #[test]
+    fn a_source_forgets_the_topics_that_no_request_can_name() {
+        let mut sources = SourceBrokers::default();
+        let limits = Limits { min_bytes: 1, max_wait_ms: 0, partition_max_bytes: 1, response_max_bytes: 1 };
+        let peer = Peer { purpose: Purpose::SourceFetch(0), listener: String::new(), host: String::new(), port: 1 };
+        let (local, source) = (|number| Uuid([number; 16]), |number: u8| Uuid([number + 100; 16]));
+        for number in 1..=100 {
+            let route = SourceRoute { peer: peer.clone(), limits, interval_ms: 0, topic_id: source(number) };
+            sources.add(route, local(number), "t", |id| id == local(1));
+        }
+        let SourceBroker { topics, local_ids, .. } = &sources.0[0];
+        assert_eq!(Vec::from_iter(topics.keys()), [&local(1), &local(100)]);
+        assert_eq!(Vec::from_iter(local_ids.keys()), [&source(1), &source(100)]);
     }
 }
