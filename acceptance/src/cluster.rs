@@ -42,7 +42,7 @@ pub struct Node {
 
 /// Any sixteen bytes will do.
 pub const CLUSTER_ID: &str = "Zndpcm4tc3Rvcmllcy0tLQ";
-const SECOND_CLUSTER_ID: &str = "Zndpcm4tc2Vjb25kLS0tLQ";
+pub(crate) const SECOND_CLUSTER_ID: &str = "Zndpcm4tc2Vjb25kLS0tLQ";
 /// The directory ids of a dynamic quorum's first voters.
 pub const DIRECTORIES: [&str; 3] = ["ZGlyZWN0b3J5LW9mLTAwMQ", "ZGlyZWN0b3J5LW9mLTAwMg", "ZGlyZWN0b3J5LW9mLTAwMw"];
 
@@ -172,7 +172,7 @@ impl Cluster {
         Cluster::serving_with_id(env, Side::Zwirn, name, SECOND_CLUSTER_ID, count, &|_| extra.to_owned())
     }
 
-    fn serving_with_id(
+    pub(crate) fn serving_with_id(
         env: &Env,
         side: Side,
         name: &str,

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
 /// Runs cargo in the repository without capturing its output.
 pub fn cargo(root: &Path, args: &[&str]) -> Result<(), String> {
     run(cargo_command(root, args))
@@ -73,9 +75,21 @@ pub fn target_dir(root: &Path) -> PathBuf {
 }
 
 pub fn resident_mb(pid: u32) -> Option<u64> {
+    status_number(pid, "VmRSS").map(|kb| kb / 1024)
+}
+
+/// Returns a field of a process's status. Sizes are in KiB.
+pub fn status_number(pid: u32, field: &str) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    line.split_whitespace().nth(1)?.parse::<u64>().ok().map(|kb| kb / 1024)
+    let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
+    value.split_whitespace().next()?.parse().ok()
+}
+
+/// Raises this process's limit of open files as far as it may, and returns it.
+pub fn raise_file_limit() -> Result<u64, String> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).map_err(|e| e.to_string())?;
+    Ok(maximum.unwrap_or(u64::MAX))
 }
 
 /// Returns the user and system time of a process so far.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use super::round::{PARTITIONS, Round, SCRATCH_TOPIC, TOPIC};
-use super::schedule::{Fault, Kind};
+use super::schedule::{Fault, Kind, SOAK_NODE};
 use crate::cluster::files_under;
 use crate::env::{Side, expect, wait_until};
 use crate::takeover::Random;
@@ -125,7 +125,10 @@ impl<'a> Injector<'a> {
                 let _all = self.nodes.each_ref().map(|locks| lock(&locks.process));
                 self.lose_power(&NODES, fault.duration, random)?;
             }
-            Kind::RollingRestart => NODES.into_iter().try_for_each(|id| self.restart_in_order(id))?,
+            Kind::RollingRestart => {
+                let mut nodes = NODES.into_iter().filter(|id| !self.round.schedule.is_soak || *id != SOAK_NODE);
+                nodes.try_for_each(|id| self.restart_in_order(id))?;
+            }
             Kind::Reassignment => self.reassign(random)?,
             Kind::TopicDeletion => {
                 self.round.admin.delete_topic(self.scratch_topic_id)?;

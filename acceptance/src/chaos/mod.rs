@@ -7,7 +7,10 @@ mod faults;
 mod history;
 mod round;
 mod schedule;
+mod soak;
+mod tenants;
 mod transactions;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -27,6 +30,7 @@ use transactions::COORDINATOR_PARTITIONS;
 const USAGE: &str = "\
 usage: cargo xtask chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,...] [--without NAME,...]
                          [--history DIR]
+       cargo xtask chaos --soak MINUTES [--seed N] [--faults NAME,...] [--without NAME,...]
        cargo xtask chaos --self-test [--against zwirn|kafka]";
 /// Each finding keeps a directory.
 const FINDINGS_MAX: usize = 10;
@@ -34,6 +38,8 @@ const FINDINGS_MAX: usize = 10;
 struct Options {
     /// Without a duration, one round runs.
     duration: Option<Duration>,
+    /// One round lasts this long.
+    soak: Option<Duration>,
     seed: u64,
     side: Side,
     kinds: Vec<Kind>,
@@ -60,6 +66,23 @@ impl Totals {
         self.records += ledger.acknowledged();
         self.corrupt_responses += ledger.corrupt_responses;
     }
+
+    fn print(&self, side: Side, what: &str, started: Instant, findings: usize) {
+        let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
+        println!("faults: {}", faults.join(", "));
+        let [committed, aborted, unknown] = self.transactions;
+        println!("transactions: {committed} committed, {aborted} aborted, {unknown} unknown");
+        println!(
+            "{}: {what} in {:.1} min, {} faults, {} acknowledged records, {} responses with a flipped bit, \
+             healed within {:.1} s, {findings} findings",
+            side.name(),
+            started.elapsed().as_secs_f64() / 60.0,
+            self.faults.values().sum::<usize>(),
+            self.records,
+            self.corrupt_responses,
+            self.longest_healing.as_secs_f64(),
+        );
+    }
 }
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
@@ -74,7 +97,11 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         return run_isolated(&env, &[&["chaos"], args].concat());
     }
     let (env, admin) = (Env::new(root)?, Admin::new(root)?);
-    if options.is_self_test { self_test(&env, &admin, &options) } else { run_rounds(&env, &admin, &options) }
+    match options.soak {
+        Some(duration) => soak::run(&env, &admin, &options, duration),
+        None if options.is_self_test => self_test(&env, &admin, &options),
+        None => run_rounds(&env, &admin, &options),
+    }
 }
 
 pub fn stage(root: &Path) -> Result<Outcome, String> {
@@ -88,6 +115,7 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
 fn parse(mut args: &[&str]) -> Result<Options, String> {
     let mut options = Options {
         duration: None,
+        soak: None,
         seed: unix_time().as_secs() % 1_000_000 * 1_000,
         side: Side::Zwirn,
         kinds: KINDS.map(|(kind, _)| kind).to_vec(),
@@ -103,6 +131,7 @@ fn parse(mut args: &[&str]) -> Result<Options, String> {
         let value = *args.split_off_first().ok_or(USAGE)?;
         match (flag, value, value.parse::<u64>()) {
             ("--minutes", _, Ok(minutes @ 1..=100_000)) => options.duration = Some(Duration::from_secs(60 * minutes)),
+            ("--soak", _, Ok(minutes @ 2..=10_000)) => options.soak = Some(Duration::from_secs(60 * minutes)),
             ("--seed", _, Ok(seed)) => options.seed = seed,
             ("--against", "zwirn", _) => options.side = Side::Zwirn,
             ("--against", "kafka", _) => options.side = Side::Kafka,
@@ -117,6 +146,11 @@ fn parse(mut args: &[&str]) -> Result<Options, String> {
             options.repeat_flags += &format!(" {flag} {value}");
         }
     }
+    let has_flags_of_rounds = options.duration.is_some()
+        || options.history_dir.is_some()
+        || options.side == Side::Kafka
+        || options.is_self_test;
+    expect(options.soak.is_none() || !has_flags_of_rounds, || USAGE.to_owned())?;
     expect(!options.kinds.is_empty(), || "the flags leave no fault to inject".to_owned()).map(|()| options)
 }
 
@@ -136,11 +170,12 @@ fn start_round<'a>(
     side: Side,
     seed: u64,
     schedule: &'a Schedule,
+    more_settings: &str,
 ) -> Result<Round<'a>, String> {
     let name = format!("chaos-{seed}");
     let mut settings = format!(
         "offsets.topic.num.partitions={COORDINATOR_PARTITIONS}\n\
-         transaction.state.log.num.partitions={COORDINATOR_PARTITIONS}\n"
+         transaction.state.log.num.partitions={COORDINATOR_PARTITIONS}\n{more_settings}"
     );
     // The internal topics must survive a blackout too.
     if schedule.flushes_each_record {
@@ -170,9 +205,9 @@ fn run_rounds(env: &Env, admin: &Admin, options: &Options) -> Result<(), String>
         let schedule = Schedule::new(seed, &options.kinds);
         let threads = if forces_threads(options.side, seed) { ", with forced threads" } else { "" };
         println!("seed {seed}{threads}{}", if schedule.flushes_each_record { ", with flush.messages=1" } else { "" });
-        let round = start_round(env, admin, options.side, seed, &schedule)?;
+        let round = start_round(env, admin, options.side, seed, &schedule, "")?;
         rounds += 1;
-        let result = round.run(deadline, &mut totals);
+        let result = round.run(deadline, &mut totals, &mut || Ok(()));
         let copied = options.history_dir.as_ref().map_or(Ok(()), |dir| {
             let copy = dir.join(format!("history-{seed}.edn"));
             let copied = std::fs::copy(round.testbed.dir.join(HISTORY_FILE), &copy);
@@ -192,29 +227,15 @@ fn run_rounds(env: &Env, admin: &Admin, options: &Options) -> Result<(), String>
         println!("    To repeat the round: ZWIRN_BINARY={binary} cargo xtask chaos --seed {seed}{flags}");
         findings.push(seed);
     }
-    let faults: Vec<String> = totals.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
-    println!("faults: {}", faults.join(", "));
-    let [committed, aborted, unknown] = totals.transactions;
-    println!("transactions: {committed} committed, {aborted} aborted, {unknown} unknown");
-    println!(
-        "{}: {rounds} rounds in {:.1} min, {} faults, {} acknowledged records, {} responses with a flipped bit, \
-         healed within {:.1} s, {} findings",
-        options.side.name(),
-        started.elapsed().as_secs_f64() / 60.0,
-        totals.faults.values().sum::<usize>(),
-        totals.records,
-        totals.corrupt_responses,
-        totals.longest_healing.as_secs_f64(),
-        findings.len()
-    );
+    totals.print(options.side, &format!("{rounds} rounds"), started, findings.len());
     expect(findings.is_empty(), || format!("these seeds have findings: {findings:?}"))
 }
 
 /// All machines lose power although the topics do not flush. That loses acknowledged records, and the ledger must say so.
 fn self_test(env: &Env, admin: &Admin, options: &Options) -> Result<(), String> {
     let schedule = Schedule { flushes_each_record: false, ..Schedule::new(options.seed, &[Kind::Blackout]) };
-    let round = start_round(env, admin, options.side, options.seed, &schedule)?;
-    match round.run(None, &mut Totals::default()) {
+    let round = start_round(env, admin, options.side, options.seed, &schedule, "")?;
+    match round.run(None, &mut Totals::default(), &mut || Ok(())) {
         Err(finding) if finding.contains("records are lost") => {
             println!("The ledger has detected the loss: {finding}");
             round.testbed.remove();

@@ -32,8 +32,13 @@ pub struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Returns the first finding. No episode but the first starts after the deadline.
-    pub fn run(&self, deadline: Option<Instant>, totals: &mut Totals) -> Result<(), String> {
+    /// Returns the first finding, which may come from `after_episode`. No episode but the first starts after the deadline.
+    pub fn run(
+        &self,
+        deadline: Option<Instant>,
+        totals: &mut Totals,
+        after_episode: &mut dyn FnMut() -> Result<(), String>,
+    ) -> Result<(), String> {
         let replicas = |index: usize| std::array::from_fn(|i| NODES[(index + i) % NODES.len()]);
         self.create_topic(TOPIC, &(0..PARTITIONS).map(replicas).collect::<Vec<_>>())?;
         self.create_topic(SCRATCH_TOPIC, &[replicas(PARTITIONS)])?;
@@ -45,6 +50,7 @@ impl Round<'_> {
             self.heal(&Injector::new(self)?, &workloads, &transactions, false)?;
             for (number, faults) in (1..).zip(&self.schedule.episodes) {
                 self.run_episode(number, faults, &mut workloads, &transactions, totals)?;
+                after_episode()?;
                 if deadline.is_some_and(|deadline| Instant::now() > deadline) {
                     break;
                 }
@@ -60,7 +66,8 @@ impl Round<'_> {
     }
 
     pub fn create_topic(&self, name: &str, assignment: &[[i32; 3]]) -> Result<(), String> {
-        let mut configs = vec![("internal.segment.bytes", SEGMENT_BYTES)];
+        // The ledger needs every record, so in a soak the number of segments would never level off.
+        let mut configs = Vec::from_iter((!self.schedule.is_soak).then_some(("internal.segment.bytes", SEGMENT_BYTES)));
         configs.extend(self.schedule.flushes_each_record.then_some(("flush.messages", 1)));
         self.admin.create_topic(name, assignment, &configs)
     }

@@ -11,6 +11,8 @@ use crate::testbed::NODES;
 use crate::testbed::network::CLIENTS;
 
 const EPISODES: usize = 6;
+/// A soak never restarts this node. It is a voter, and has all faults that a process survives.
+pub const SOAK_NODE: i32 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -91,10 +93,28 @@ pub struct Schedule {
     pub node_with_bit_flips: Option<i32>,
     /// One node has ordinary directories, because Zwirn reads files differently on FUSE.
     pub nodes_with_faulty_disks: Vec<i32>,
+    pub is_soak: bool,
 }
 
 impl Schedule {
     pub fn new(seed: u64, enabled: &[Kind]) -> Schedule {
+        Schedule::draw(seed, enabled, EPISODES, &NODES)
+    }
+
+    /// A blackout would restart every node, and the ledger's topics have no sealed segments in which a bit could flip.
+    pub fn of_soak(seed: u64, enabled: &[Kind], episodes: usize) -> Schedule {
+        let kinds =
+            Vec::from_iter(enabled.iter().copied().filter(|kind| !matches!(kind, Kind::Blackout | Kind::BitFlip)));
+        let others = Vec::from_iter(NODES.into_iter().filter(|id| *id != SOAK_NODE));
+        let mut schedule = Schedule { is_soak: true, ..Schedule::draw(seed, &kinds, episodes, &others) };
+        for faults in &mut schedule.episodes {
+            faults.retain(|fault| fault.node != SOAK_NODE || !fault.may_end_process());
+        }
+        schedule
+    }
+
+    /// One of `candidates` gets ordinary directories.
+    fn draw(seed: u64, enabled: &[Kind], episodes: usize, candidates: &[i32]) -> Schedule {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let is_in_round = |kind, remainder| enabled == [kind] || enabled.contains(&kind) && seed % 4 == remainder;
         let (has_blackouts, has_bit_flips) = (is_in_round(Kind::Blackout, 0), is_in_round(Kind::BitFlip, 1));
@@ -107,7 +127,7 @@ impl Schedule {
         });
         // These two occur in few rounds, so they get more weight there.
         kinds.extend(kinds.clone().into_iter().filter(|kind| matches!(kind, Kind::Blackout | Kind::BitFlip)));
-        let ordinary = random.one_of(&NODES);
+        let ordinary = random.one_of(candidates);
         let faulty: Vec<i32> = NODES.into_iter().filter(|id| has_blackouts || *id != ordinary).collect();
         let node_with_bit_flips = has_bit_flips.then(|| random.one_of(&faulty));
         let mut episode = || {
@@ -122,12 +142,24 @@ impl Schedule {
             }
             faults
         };
-        let episodes = (0..EPISODES).map(|_| episode()).collect();
-        Schedule { episodes, flushes_each_record: has_blackouts, node_with_bit_flips, nodes_with_faulty_disks: faulty }
+        let episodes = (0..episodes).map(|_| episode()).collect();
+        Schedule {
+            episodes,
+            flushes_each_record: has_blackouts,
+            node_with_bit_flips,
+            nodes_with_faulty_disks: faulty,
+            is_soak: false,
+        }
     }
 }
 
 impl Fault {
+    /// A node stops if the disk of its metadata log is full.
+    fn may_end_process(&self) -> bool {
+        matches!(self.kind, Kind::Kill | Kind::PowerLoss | Kind::FailingDisk | Kind::ReplacedDisk)
+            || self.kind == Kind::FullDisk && self.disk == 0
+    }
+
     fn new(random: &mut Random, kinds: &[Kind], victim: i32, with_faulty_disks: &[i32]) -> Fault {
         let kind = kinds[random.below(kinds.len())];
         let node = match kind {

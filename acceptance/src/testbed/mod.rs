@@ -23,11 +23,11 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use rustix::process::{Pid, Resource, Rlimit, Signal};
+use rustix::process::{Pid, Signal};
 
 use crate::cluster::CLUSTER_ID;
 use crate::env::{Env, Side, Variables, expect, wait_until};
-use crate::process::output;
+use crate::process::{output, raise_file_limit};
 use disk::Disk;
 use monitor::Monitor;
 use network::{Network, address};
@@ -105,9 +105,7 @@ impl<'a> Testbed<'a> {
     ) -> Result<Testbed<'a>, String> {
         expect(isolation::is_isolated(), || "a testbed runs only in its own namespaces".to_owned())?;
         // Each file of a mounted disk takes a descriptor of this process.
-        let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
-        rustix::process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
-            .map_err(|e| e.to_string())?;
+        raise_file_limit()?;
         let dir = env.stories.join(format!("{name}-{}-{}", side.name(), unix_time().as_millis()));
         let failed = |e: std::io::Error| format!("{}: {e}", dir.display());
         let mut nodes = Vec::new();
@@ -222,6 +220,10 @@ impl<'a> Testbed<'a> {
 
     pub fn freeze(&self, id: i32, is_frozen: bool) {
         self.signal(id, if is_frozen { Signal::STOP } else { Signal::CONT });
+    }
+
+    pub fn pid(&self, id: i32) -> Option<u32> {
+        lock(&self.node(id).process).as_ref().map(Child::id)
     }
 
     pub fn has_exited(&self, id: i32) -> bool {
