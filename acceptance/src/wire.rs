@@ -1,8 +1,10 @@
 //! A minimal Kafka client, written separately so that the stories do not depend on the code under test.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
+
+use rustix::net::{self, AddressFamily, SocketType};
 
 pub struct Metadata {
     pub brokers: Vec<i32>,
@@ -217,6 +219,20 @@ pub fn connect(port: u16) -> Result<TcpStream, String> {
     let limit = Some(Duration::from_secs(5));
     stream.set_read_timeout(limit).and_then(|()| stream.set_write_timeout(limit)).map_err(|e| e.to_string())?;
     Ok(stream)
+}
+
+/// Connects from another loopback address, which has its own ports. Dropping the connection resets it, so that its port is free at once.
+pub fn connect_from(source: Ipv4Addr, port: u16) -> Result<TcpStream, String> {
+    let connect = || -> std::io::Result<TcpStream> {
+        let stream = TcpStream::from(net::socket(AddressFamily::INET, SocketType::STREAM, None)?);
+        let limit = Some(Duration::from_secs(30));
+        stream.set_read_timeout(limit).and_then(|()| stream.set_write_timeout(limit))?;
+        net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
+        net::bind(&stream, &SocketAddr::from((source, 0)))?;
+        net::connect(&stream, &SocketAddr::from((Ipv4Addr::LOCALHOST, port)))?;
+        Ok(stream)
+    };
+    connect().map_err(|e| format!("port {port}: {e}"))
 }
 
 fn string(out: &mut Vec<u8>, text: &str) {

@@ -71,6 +71,7 @@ usage: cargo xtask <command>
                           Zwirn and Apache Kafka start on copies of damaged logs; Zwirn must keep every intact record
   chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,…] [--without NAME,…] [--history DIR]
         [--self-test]     combines process, network, disk and clock faults, and checks records and transactions; needs root
+  chaos --soak MINUTES    keeps one cluster under those faults, and fails unless its threads, memory and files level off
   swap [--steps N] [--seed N]
                           swaps nodes between Apache Kafka and Zwirn at random while a producer writes
   record-release NAME     stores directories that the binary has written, on which the story releases starts later binaries
@@ -111,6 +112,9 @@ usage: cargo xtask <command>
                           the time until a Kafka Streams application works again after a member or a broker dies
   bench scale [--partitions N] [--connections N] [--groups N] [--only kafka|zwirn]
                           measures idle cost, starts, a killed node and a rolling restart at that scale
+  bench capacity [--producer-ids N] [--groups N] [--offsets N] [--transactional-ids N] [--partitions N]
+        [--connections N] [--only kafka|zwirn]
+                          counts how much of each a node holds in 512 MiB, up to these ceilings
   bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]
                           measures a producer's latency while ten people search 10 GB on the web page
   bench mirror [--rate MB] [--backlog MB] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]

@@ -2,6 +2,7 @@
 //! does no harm. Other clients send single requests with [`Admin::call_node`].
 
 use std::io::Write;
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,9 @@ use super::{NODES, PATIENCE, connect};
 use crate::conversations::codec::{Names, Schema, Value};
 use crate::conversations::conversation::{find, read_frame};
 use crate::conversations::script::parse_body;
-use crate::env::{expect, wait_until};
+use crate::env::wait_until;
 
+const TIMEOUT: Duration = Duration::from_secs(4);
 const TOPIC_ALREADY_EXISTS: &str = "36";
 const ELECTION_NOT_NEEDED: &str = "84";
 const UNKNOWN_TOPIC_ID: &str = "100";
@@ -79,8 +81,14 @@ impl Admin {
 
     /// Sends a request once. `fields` has the notation of the conversations. Any error code in the response is an error.
     pub fn call_node(&self, node: i32, api: &str, version: i16, fields: &str) -> Result<Value, String> {
+        self.call_on(&mut connect(node, TIMEOUT)?, api, version, fields)
+            .map_err(|error| format!("node {node}: {error}"))
+    }
+
+    /// As [`Admin::call_node`], on a connection to any cluster.
+    pub fn call_on(&self, stream: &mut TcpStream, api: &str, version: i16, fields: &str) -> Result<Value, String> {
         let frame = self.schema.request(api, version, 0, &parse_body(&format!("{{{fields}}}"))?, &Names::default())?;
-        self.exchange(node, api, version, &frame, &[])
+        self.exchange(stream, api, version, &frame, &[])
     }
 
     fn call(&self, api: &str, version: i16, fields: &str, names: &Names, accepted: &[&str]) -> Result<Value, String> {
@@ -88,18 +96,28 @@ impl Admin {
         let (mut nodes, mut response) = (NODES.into_iter().cycle(), Value::Null);
         let mut attempt = || {
             let node = nodes.next().expect("the cycle has no end");
-            self.exchange(node, api, version, &frame, accepted).map(|value| response = value)
+            let result = self.exchange(&mut connect(node, TIMEOUT)?, api, version, &frame, accepted);
+            result.map(|value| response = value).map_err(|error| format!("node {node}: {error}"))
         };
         wait_until(PATIENCE, api, || attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(200))))?;
         Ok(response)
     }
 
-    fn exchange(&self, node: i32, api: &str, version: i16, frame: &[u8], accepted: &[&str]) -> Result<Value, String> {
-        let mut stream = connect(node, Duration::from_secs(4))?;
+    fn exchange(
+        &self,
+        stream: &mut TcpStream,
+        api: &str,
+        version: i16,
+        frame: &[u8],
+        accepted: &[&str],
+    ) -> Result<Value, String> {
         let sent = stream.write_all(&[&(frame.len() as i32).to_be_bytes()[..], frame].concat());
-        let bytes = sent.and_then(|()| read_frame(&mut stream)).map_err(|e| format!("node {node}: {e}"))?;
+        let bytes = sent.and_then(|()| read_frame(stream)).map_err(|e| e.to_string())?;
         let response = self.schema.response(api, version, &bytes)?;
-        expect(!has_error(&response, accepted), || format!("node {node}: {response:?}")).map(|()| response)
+        match first_error(&response, accepted) {
+            Some(part) => Err(format!("{part:?}")),
+            None => Ok(response),
+        }
     }
 }
 
@@ -114,11 +132,12 @@ pub fn first_field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     }
 }
 
-fn has_error(value: &Value, accepted: &[&str]) -> bool {
+/// Returns the first part of a response that has another error code than the accepted ones.
+fn first_error<'a>(value: &'a Value, accepted: &[&str]) -> Option<&'a Value> {
     match value {
-        _ if find(value, "ErrorCode").is_some_and(|code| code != "0" && !accepted.contains(&&*code)) => true,
-        Value::Struct(fields) => fields.iter().any(|(_, field)| has_error(field, accepted)),
-        Value::List(items) => items.iter().any(|item| has_error(item, accepted)),
-        _ => false,
+        _ if find(value, "ErrorCode").is_some_and(|code| code != "0" && !accepted.contains(&&*code)) => Some(value),
+        Value::Struct(fields) => fields.iter().find_map(|(_, field)| first_error(field, accepted)),
+        Value::List(items) => items.iter().find_map(|item| first_error(item, accepted)),
+        _ => None,
     }
 }

@@ -2,6 +2,7 @@
 //! workloads, each of [`SUBJECTS`] measures one subject, and `bench all` measures every table of docs/benchmarks.md.
 
 mod acls;
+mod capacity;
 mod client;
 mod client_timeouts;
 mod coordinators;
@@ -78,6 +79,7 @@ type Subject = fn(&Path, &[&str]) -> Result<Vec<Table>, String>;
 
 const SUBJECTS: &[(&str, Subject)] = &[
     ("acls", acls::run),
+    ("capacity", capacity::run),
     ("client-timeouts", client_timeouts::run),
     ("cores", cores::run),
     ("failover", failover::run),
