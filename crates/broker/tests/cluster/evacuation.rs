@@ -63,6 +63,21 @@ fn an_evacuation_outlasts_its_controller_and_ends_in_steps() {
 }
 
 #[test]
+fn a_late_probe_of_the_former_leader_does_not_keep_it_out_of_an_idle_partition() {
+    let (mut cluster, key, sick) = cluster_with_leader("", &[]);
+    let successor = cluster.pause_for(sick, 2_000, key).leader;
+    cluster.run(2_000);
+    assert!(!cluster.partition(key.topic_id, key.partition).isr.contains(&sick), "its hold time runs");
+    let mut probe = fetch_request(key.topic_id, i64::MAX);
+    probe.replica_state.replica_id = sick;
+    probe.replica_state.replica_epoch = cluster.broker_status(sick).epoch;
+    (probe.topics[0].partitions[0].partition, probe.topics[0].partitions[0].partition_max_bytes) = (key.partition, 0);
+    cluster.ask(successor, ApiKey::Fetch, 17, &probe);
+    cluster
+        .run_until("it rejoins the ISR", |cluster| cluster.partition(key.topic_id, key.partition).isr.contains(&sick));
+}
+
+#[test]
 fn a_relapse_doubles_the_hold_time() {
     let (mut cluster, key, sick) = cluster_with_leader("", &[]);
     for _ in 0..2 {

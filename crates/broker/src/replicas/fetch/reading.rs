@@ -141,7 +141,8 @@ impl FetchReader<'_> {
         if moved || self.purgatory.has_waiting_deletes(key) {
             agenda.touch(key);
         }
-        if partition.might_expand(id) {
+        // A former leader's probe asks beyond the log end. It is no position, and an idle partition gets no later one.
+        if partition.might_expand(id) && read.offset <= partition.log().end_offset() {
             // Rule 26: a follower that asks for no records has a full disk, and the controller would refuse it.
             match read.bytes_max {
                 0 => _ = partition.discard_stale_positions(|other| other == id, world.now),
