@@ -42,7 +42,7 @@ pub use footprint::Charge;
 pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
 pub use offsets::{CommittedOffset, OffsetTopic, OffsetView};
 pub use records::{Record, ReplayError};
-pub use shard::{GroupListing, GroupShard, GroupSummary, Growth};
+pub use shard::{Forecast, GroupListing, GroupShard, GroupSummary, Growth};
 pub use share::{
     LoadGuard, SHARE, SHARE_LOAD_MAX, ShareHeartbeat, ShareLoad, StateOperation, refuse_invalid_share_heartbeat,
 };

@@ -1,6 +1,6 @@
 //! Refuses the requests that would make the coordinators hold more than their client has memory for.
 
-use coordinator::{GroupShard, Growth};
+use coordinator::{Forecast, GroupShard, Growth};
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -85,11 +85,14 @@ impl<'a> Heartbeat<'a> {
     fn growth(&self, shard: &GroupShard, has_long_header: bool) -> Growth {
         let Heartbeat { group, member, instance, epoch, topics, regex, has_more } = self;
         let is_repeated = || {
-            (topics.is_empty() && regex.is_none()) || shard.has_subscription(group, member, topics, regex.as_deref())
+            (topics.is_empty() && regex.is_none())
+                || Forecast(shard).has_subscription(group, member, topics, regex.as_deref())
         };
         match epoch {
             ..0 => Growth::None,
-            0 if shard.growth_of_member(group, member, instance.as_deref()) == Growth::Begins => Growth::Begins,
+            0 if Forecast(shard).growth_of_member(group, member, instance.as_deref()) == Growth::Begins => {
+                Growth::Begins
+            }
             _ if *has_more || has_long_header || !is_repeated() => Growth::Continues,
             _ => Growth::None,
         }
@@ -118,18 +121,18 @@ fn growth_of(
                     .iter()
                     .map(move |p| (name, p.partition_index, p.committed_metadata.as_deref().map_or(0, str::len)))
             });
-            $shard.growth_of_commit(&$request.group_id, &$request.member_id, offsets)
+            Forecast($shard).growth_of_commit(&$request.group_id, &$request.member_id, offsets)
         }};
     }
     Ok(match call.cx.reply.key {
         ApiKey::JoinGroup => {
             let r: JoinGroupRequest<'_> = call.decode(body)?;
             let of_header = if has_long_header { Growth::Continues } else { Growth::None };
-            of_group(&r.group_id, &|shard| shard.growth_of_join(&r).max(of_header))
+            of_group(&r.group_id, &|shard| Forecast(shard).growth_of_join(&r).max(of_header))
         }
         ApiKey::SyncGroup => {
             let r: SyncGroupRequest<'_> = call.decode(body)?;
-            of_group(&r.group_id, &|shard| shard.growth_of_sync(&r))
+            of_group(&r.group_id, &|shard| Forecast(shard).growth_of_sync(&r))
         }
         ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat | ApiKey::StreamsGroupHeartbeat => {
             let heartbeat = Heartbeat::decode(call, body)?;

@@ -19,22 +19,25 @@ pub enum Growth {
     Begins,
 }
 
-impl GroupShard {
+/// Judges requests against a shard without changing it.
+pub struct Forecast<'s>(pub &'s GroupShard);
+
+impl Forecast<'_> {
     /// A static member is known by its instance id too.
     pub fn growth_of_member(&self, group: &str, member: &str, instance: Option<&str>) -> Growth {
         let is_known = |group: &Group| group.has_member(member) || instance.is_some_and(|id| group.has_instance(id));
-        if self.groups.get(group).is_some_and(is_known) { Growth::Continues } else { Growth::Begins }
+        if self.0.groups.get(group).is_some_and(is_known) { Growth::Continues } else { Growth::Begins }
     }
 
     pub fn growth_of_join(&self, request: &JoinGroupRequest<'_>) -> Growth {
-        match self.groups.get(&*request.group_id) {
+        match self.0.groups.get(&*request.group_id) {
             Some(Group::Classic(group)) if group.has_room_for_join(request) => Growth::None,
             _ => self.growth_of_member(&request.group_id, &request.member_id, request.group_instance_id.as_deref()),
         }
     }
 
     pub fn growth_of_sync(&self, request: &SyncGroupRequest<'_>) -> Growth {
-        match self.groups.get(&*request.group_id) {
+        match self.0.groups.get(&*request.group_id) {
             Some(Group::Classic(group)) if !group.has_room_for_sync(request) => Growth::Continues,
             _ => Growth::None,
         }
@@ -42,7 +45,7 @@ impl GroupShard {
 
     /// Whether a member of a consumer or share group already has these topics, and this regular expression if one is given.
     pub fn has_subscription(&self, group: &str, member: &str, topics: &[Str<'_>], regex: Option<&str>) -> bool {
-        let known = match self.groups.get(group) {
+        let known = match self.0.groups.get(group) {
             Some(Group::Consumer(group)) => group.members.get(member).map(|it| (&it.info.topics, &*it.info.regex)),
             Some(Group::Share(group)) => group.members.get(member).map(|it| (&it.info.topics, "")),
             _ => None,
@@ -61,7 +64,7 @@ impl GroupShard {
     ) -> Growth {
         let (mut growth, mut new) = (Growth::None, Vec::new());
         for (topic, partition, metadata_len) in offsets {
-            let known = self.offsets.get(id, topic, partition);
+            let known = self.0.offsets.get(id, topic, partition);
             if metadata_len > known.map_or(0, |known| known.metadata.len()) {
                 growth = Growth::Continues;
             }
@@ -70,8 +73,8 @@ impl GroupShard {
         if new.is_empty() {
             return growth;
         }
-        let Some(group) = self.groups.get(id).filter(|group| group.has_member(member)) else { return Growth::Begins };
-        let count = self.offsets.stored_count(id) + uncommitted_of(id, &self.cx).count() + new.len();
+        let Some(group) = self.0.groups.get(id).filter(|group| group.has_member(member)) else { return Growth::Begins };
+        let count = self.0.offsets.stored_count(id) + uncommitted_of(id, &self.0.cx).count() + new.len();
         let (is_reserved, topics) = (count <= group.partition_count(), group.subscribed_topics());
         if is_reserved && new.iter().all(|topic| topics.contains(topic)) { growth } else { Growth::Continues }
     }

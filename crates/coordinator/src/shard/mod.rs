@@ -20,7 +20,7 @@ use protocol::time::Now;
 
 pub use self::admin::{GroupListing, GroupSummary};
 use self::deleted_topics::TopicSweep;
-pub use self::growth::Growth;
+pub use self::growth::{Forecast, Growth};
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
