@@ -273,17 +273,19 @@ impl ProducerReplay {
         match next_base {
             _ if self.at < size => Ok(ReplayStep::Advanced),
             Some(next_base) => self.finish_segment(next_base),
-            None => {
-                let Some(live) = self.whole_live_state()? else { return Ok(ReplayStep::Advanced) };
-                self.adopt_lost_batches(&live);
-                // The cleaner passes no open transaction.
-                if self.is_compacted && self.gap_end > self.start {
-                    self.states.adopt_as_ended(&live, self.start);
-                }
-                self.target.wrong = live.wrong_producers(&self.states, self.start);
-                Ok(ReplayStep::Complete)
-            }
+            None => self.finish_log(),
         }
+    }
+
+    fn finish_log(&mut self) -> io::Result<ReplayStep> {
+        let Some(live) = self.whole_live_state()? else { return Ok(ReplayStep::Advanced) };
+        self.adopt_lost_batches(&live);
+        // The cleaner passes no open transaction.
+        if self.is_compacted && self.gap_end > self.start {
+            self.states.adopt_as_ended(&live, self.start);
+        }
+        self.target.wrong = live.wrong_producers(&self.states, self.start);
+        Ok(ReplayStep::Complete)
     }
 
     fn whole_live_state(&self) -> io::Result<Option<ProducerStates>> {
