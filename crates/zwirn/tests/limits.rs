@@ -54,7 +54,9 @@ fn the_largest_requests_and_batches_together_fit_twice_the_budget() {
     let padded = [&b"\0\x12\0\0\0\0\0\0\0\0"[..], &record].concat();
     std::thread::scope(|scope| {
         for _ in 0..3 {
-            scope.spawn(|| node.tool(&format!("{PRODUCE} --reader-property parse.key=true --request-timeout-ms 100000"), &record));
+            scope.spawn(|| {
+                node.tool(&format!("{PRODUCE} --reader-property parse.key=true --request-timeout-ms 100000"), &record)
+            });
         }
         for _ in 0..6 {
             scope.spawn(|| (0..3).for_each(|_| drop(node.call(&padded))));
