@@ -334,21 +334,38 @@ fn the_leave_of_a_closed_connection_waits_for_its_turn() {
 }
 
 #[test]
-fn the_leave_of_a_closed_connection_is_dropped_after_one_on_another_connection() {
-    let mut fixture = Fixture::start("");
-    let ((mut client, token), (mut next, _)) = (fixture.connect(SECOND), fixture.connect(FIRST));
-    let leave = request(ApiKey::LeaveGroup as i16, 2, 5, b"\0\x01g\0\x01m");
-    let waiting = [create_topic(1), produce(2, -1, "first"), fetch(3, i32::MAX), fetch(4, i32::MAX), leave.clone()];
-    fixture.submit(SECOND, &mut client, &waiting.concat());
-    fixture.expect_responses(&mut client, &[1, 2]);
-    let mut half_open = Peer::new(client.stream.try_clone().unwrap());
-    half_open.stream.shutdown(Shutdown::Write).unwrap();
-    fixture.run_until(&[SECOND], |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().hung_up);
-    fixture.submit(FIRST, &mut next, &leave);
-    fixture.expect_responses(&mut next, &[5]);
-    fixture.abandon(SECOND, (client, token));
-    fixture.run_until(BOTH, |_| half_open.is_closed());
-    assert_eq!(half_open.correlation_ids(), [3]);
+fn the_commit_of_a_closed_connection_is_dropped_after_one_on_another_connection() {
+    let commit = |group: u8, offset: i64| {
+        let body = [&[0, 1, group][..], &[0xff; 4], &[0, 0], &[0xff; 8], PARTITION, &offset.to_be_bytes(), &[0, 0]];
+        request(ApiKey::OffsetCommit as i16, 2, 5, &body.concat())
+    };
+    for (commits_again, expected) in [(false, 100_i64), (true, 200)] {
+        let mut fixture = Fixture::start("offsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n");
+        let ((mut client, token), (mut next, _)) = (fixture.connect(SECOND), fixture.connect(FIRST));
+        let mut ask = |fixture: &mut Fixture, request: &[u8]| {
+            fixture.submit(FIRST, &mut next, request);
+            fixture.expect_responses(&mut next, &[5]);
+            std::mem::take(&mut next.received)
+        };
+        let waiting = [create_topic(1), produce(2, -1, "first"), fetch(3, i32::MAX), fetch(4, i32::MAX)];
+        fixture.submit(SECOND, &mut client, &[waiting.concat(), commit(b'g', 100)].concat());
+        fixture.expect_responses(&mut client, &[1, 2]);
+        ask(&mut fixture, &request(ApiKey::FindCoordinator as i16, 0, 5, b"\0\x01g"));
+        fixture.run_until(BOTH, |fixture| ask(fixture, &commit(b'g', 1)).ends_with(&[0, 0]));
+
+        let half_open = client.stream.try_clone().unwrap();
+        half_open.shutdown(Shutdown::Write).unwrap();
+        fixture.run_until(&[SECOND], |fixture| fixture.on(SECOND).cx.channels.get(token).unwrap().hung_up);
+        if commits_again {
+            ask(&mut fixture, &commit(b'g', 200));
+        }
+        fixture.abandon(SECOND, (client, token));
+        fixture.run_until(BOTH, |fixture| fixture.on(SECOND).cx.channels.get(token).is_none());
+        // Another group's commit is answered only after all earlier ones have taken effect.
+        ask(&mut fixture, &commit(b'h', 1));
+        let offsets = ask(&mut fixture, &request(ApiKey::OffsetFetch as i16, 1, 5, &[b"\0\x01g", PARTITION].concat()));
+        assert!(offsets.ends_with(&[&expected.to_be_bytes()[..], &[0; 4]].concat()), "{expected}: {offsets:?}");
+    }
 }
 
 #[test]
