@@ -8,6 +8,8 @@ use metadata::config::NodeConfig;
 use rustc_hash::FxBuildHasher;
 use security::Principal;
 
+use crate::memory::Use;
+
 /// A frame up to this size cannot exceed a limit, so it is not measured.
 pub(crate) const SMALL_FRAME_BYTES: usize = 4 << 10;
 /// See [`protocol::request_size::RequestSize::expanded_bytes`].
@@ -43,75 +45,59 @@ pub enum Limit {
     DecompressedBytes,
     EnvelopeBytes(usize),
     Forwards,
-    Frames(usize),
-    Requests(usize),
-    Orphans(usize),
-    Responses(usize),
-    Coordinators(usize),
+    /// The client holds much of this kind, and its ledger is nearly full.
+    Memory(Use),
     PendingOffsets(usize),
     PendingPartitionOffsets(usize),
-    Sessions(usize),
     MissingPartitions(usize),
-    SharePartitions(usize),
-    Producers(usize),
 }
 
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |bytes: usize| bytes >> 20;
-        let (what, bytes) = match *self {
+        match *self {
             Limit::Elements(max) => {
-                return write!(f, "the request lists more than {max} elements (zwirn.request.max.elements)");
+                write!(f, "the request lists more than {max} elements (zwirn.request.max.elements)")
             }
             Limit::ExpandedBytes(max) => {
                 let how = "a name counts again for each element below it";
-                return write!(f, "the request has more than {} MiB of names and data ({how})", mib(max));
+                write!(f, "the request has more than {} MiB of names and data ({how})", max >> 20)
             }
             Limit::ResponseBytes(max) => {
-                return write!(f, "the response does not fit the {} MiB for responses that are being built", mib(max));
+                write!(f, "the response does not fit the {} MiB for responses that are being built", max >> 20)
             }
             Limit::DecompressedBytes => {
-                return write!(f, "the request's batches take too much work or memory to decompress or to rewrite");
+                write!(f, "the request's batches take too much work or memory to decompress or to rewrite")
             }
             Limit::EnvelopeBytes(max) => {
                 let what = "the request and its envelope for the controller";
-                return write!(f, "{what} take more than {max} bytes (socket.request.max.bytes)");
+                write!(f, "{what} take more than {max} bytes (socket.request.max.bytes)")
             }
-            Limit::Forwards => return write!(f, "too many of the client's requests wait for the controller"),
-            Limit::Frames(bytes) => ("incomplete requests", bytes),
-            Limit::Requests(bytes) if bytes > CLIENT_REQUEST_BYTES_MAX => {
-                return write_capped(f, "waiting requests", CLIENT_REQUEST_BYTES_MAX, bytes);
+            Limit::Forwards => write!(f, "too many of the client's requests wait for the controller"),
+            Limit::Memory(kind) => {
+                let what = match kind {
+                    Use::Frames => "the client's incomplete requests",
+                    Use::Responses => "the client's unread responses",
+                    Use::Coordinators => "the client's groups, offsets and transactional ids",
+                    Use::Sessions => "the client's fetch sessions",
+                    Use::SharePartitions => "the client's share sessions",
+                    Use::Producers => "the partition's producer ids",
+                    _ => "the client's waiting requests",
+                };
+                write!(f, "{what} have used up their part of the memory (zwirn.memory.max.bytes)")
             }
-            Limit::Sessions(bytes) if bytes > CLIENT_SESSION_BYTES_MAX => {
-                return write_capped(f, "fetch sessions", CLIENT_SESSION_BYTES_MAX, bytes);
-            }
-            Limit::Requests(bytes) => ("waiting requests", bytes),
-            Limit::Orphans(bytes) => {
-                let what = "for waiting requests whose connections have closed (zwirn.memory.max.bytes)";
-                return write!(f, "the client has the most of the {} MiB {what}", mib(bytes));
-            }
-            Limit::Responses(bytes) => ("unread responses", bytes),
-            Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
             Limit::PendingOffsets(max) => {
-                return write!(f, "the group has {max} offsets in open transactions (zwirn.request.max.elements)");
+                write!(f, "the group has {max} offsets in open transactions (zwirn.request.max.elements)")
             }
             Limit::PendingPartitionOffsets(max) => {
-                return write!(f, "the group has {max} offsets for one partition in open transactions");
+                write!(f, "the group has {max} offsets for one partition in open transactions")
             }
-            Limit::Sessions(bytes) => ("fetch sessions", bytes),
             Limit::MissingPartitions(max) => {
-                return write!(
+                write!(
                     f,
                     "the fetch lists more than {max} partitions that do not exist, or a topic name that is too long"
-                );
+                )
             }
-            Limit::SharePartitions(bytes) => ("share sessions", bytes),
-            Limit::Producers(bytes) => {
-                let what = "for producer ids (zwirn.memory.max.bytes)";
-                return write!(f, "the partition has used up its share of the {} MiB {what}", mib(bytes));
-            }
-        };
-        write!(f, "the client has used up its share of the {} MiB for {what} (zwirn.memory.max.bytes)", mib(bytes))
+        }
     }
 }
 
@@ -145,9 +131,4 @@ impl ClientKey {
     pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
         ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
     }
-}
-
-/// Describes a share of which one client gets `own` bytes at most.
-fn write_capped(f: &mut fmt::Formatter<'_>, what: &str, own: usize, all: usize) -> fmt::Result {
-    write!(f, "the client has used up its {} MiB for {what}, or its share of all {} MiB", own >> 20, all >> 20)
 }

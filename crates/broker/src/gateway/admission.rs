@@ -5,7 +5,6 @@
 //! response, and delays clients that hold much memory or time; see docs/limits.md.
 
 use std::collections::BTreeMap;
-use std::mem::Discriminant;
 use std::net::IpAddr;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -131,7 +130,7 @@ pub(super) struct Admission {
     /// The requests that were not admitted, so that they are measured only once, and since when they wait.
     pub(super) delayed: BTreeMap<ConnId, (RequestCost, i64)>,
     /// When each limit was last logged.
-    logged: Mutex<Vec<(Discriminant<Limit>, i64)>>,
+    logged: Mutex<Vec<(Limit, i64)>>,
 }
 
 fn is_prompt(key: ApiKey, elements: usize) -> bool {
@@ -221,7 +220,7 @@ impl Gateway {
         }
         if lacks_memory && earlier.is_none() {
             self.note_client_id(conn, frame);
-            let limit = Limit::Requests(world.memory.limit(Use::Requests));
+            let limit = Limit::Memory(Use::Requests);
             self.report_limit(Some(conn), "delayed a request", limit, world.now);
         }
         self.admission.delayed.insert(conn, (cost, earlier.map_or(now_ms, |(_, since_ms)| since_ms)));
@@ -294,7 +293,7 @@ impl Gateway {
     /// Like [`Gateway::charge`], unless the client has used up its share.
     pub fn reserve(&mut self, cx: &Context, bytes: usize, world: &World<'_>) -> Result<(), Limit> {
         if bytes > UNCOUNTED_BYTES && !self.connections.memory.allows(cx.client_key(), bytes, world.memory) {
-            return Err(Limit::Requests(world.memory.limit(Use::Requests)));
+            return Err(Limit::Memory(Use::Requests));
         }
         self.charge(cx, bytes);
         Ok(())
@@ -355,10 +354,10 @@ impl Gateway {
 
     fn report_limited(&self, (user, peer): (&str, IpAddr), client: String, action: &str, limit: Limit, now: Now) {
         let (user, host) = (security::abbreviate(user).into_owned(), peer.to_string());
-        let (mut logged, kind) = (self.admission.logged.lock(), std::mem::discriminant(&limit));
+        let mut logged = self.admission.logged.lock();
         logged.retain(|(_, at_ms)| now.mono_ms - at_ms < LOG_INTERVAL_MS);
-        if logged.iter().all(|(other, _)| *other != kind) {
-            logged.push((kind, now.mono_ms));
+        if logged.iter().all(|(other, _)| *other != limit) {
+            logged.push((limit, now.mono_ms));
             tracing::warn!(user, client, host, "the node {action}: {limit}");
         }
         let (action, why) = (action.to_owned(), limit.to_string());

@@ -30,7 +30,7 @@ pub(crate) fn check(
     if growth_max == Growth::Begins || growth_of(call, (header_bytes, body), coordinators)? <= growth_max {
         return Ok(None);
     }
-    let limit = Limit::Coordinators(call.world.memory.limit(Use::Coordinators));
+    let limit = Limit::Memory(Use::Coordinators);
     gateway.report_refusal(call.cx, limit, call.world.now);
     call.refuse_raw(body, ErrorCode::CoordinatorLoadInProgress, Some(&limit.to_string())).map(Some)
 }

@@ -7,6 +7,7 @@ use protocol::wire::Writer;
 use super::Call;
 use crate::gateway::{Gateway, ListSlice, Reply};
 use crate::limits::Limit;
+use crate::memory::Use;
 
 /// A slice ends after the item with which it has done this much work, in bytes of the response.
 const SLICE_BYTES: usize = 256 << 10;
@@ -36,7 +37,7 @@ impl Call<'_> {
         let (limit, code) = if bytes > bytes_max {
             (Limit::ResponseBytes(bytes_max), ErrorCode::InvalidRequest)
         } else if bytes > 1 << 20 && world.memory.responses().is_used_up(self.cx.client_key(), bytes) {
-            (Limit::Responses(world.memory.responses().share()), ErrorCode::CoordinatorLoadInProgress)
+            (Limit::Memory(Use::Responses), ErrorCode::CoordinatorLoadInProgress)
         } else {
             return Ok(());
         };

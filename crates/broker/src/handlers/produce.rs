@@ -328,7 +328,7 @@ fn guard_order(
         (ErrorCode::KafkaStorageError, Some(p))
             if replicas.producer_memory.refuses(p.log(), batch, call.world.memory) =>
         {
-            let limit = Limit::Producers(call.world.memory.limit(Use::Producers));
+            let limit = Limit::Memory(Use::Producers);
             gateway.report_refusal(call.cx, limit, call.world.now);
             limit.to_string()
         }
@@ -456,7 +456,7 @@ fn append_produced(
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
     if replicas.producer_memory.refuses(partition.log(), &bytes, call.world.memory) {
-        return Err(AppendRejection::at_limit(Limit::Producers(call.world.memory.limit(Use::Producers))));
+        return Err(AppendRejection::at_limit(Limit::Memory(Use::Producers)));
     }
     let origin = AppendOrigin::Client(verified.for_partition(key));
     match partition.append_as_leader(

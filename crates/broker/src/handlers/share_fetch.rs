@@ -65,11 +65,7 @@ fn has_memory(
         &call.world,
     );
     if !has_memory {
-        gateway.report_refusal(
-            call.cx,
-            Limit::SharePartitions(call.world.memory.limit(Use::SharePartitions)),
-            call.world.now,
-        );
+        gateway.report_refusal(call.cx, Limit::Memory(Use::SharePartitions), call.world.now);
     }
     has_memory
 }

@@ -17,6 +17,7 @@ use crate::handlers::Handled;
 use crate::handlers::produce::{DeferredProduce, Progress};
 use crate::limits::{ClientKey, Limit};
 use crate::long_responses::LongResponse;
+use crate::memory::Use;
 use crate::pattern_queue::{PatternQuery, PatternQueue};
 use crate::validations::Validations;
 
@@ -142,7 +143,7 @@ impl Node {
         for (dropped, work) in self.worker_queues.validations.drop_orphans(bytes_max, |conn| self.gateway.is_open(conn))
         {
             if dropped.acks == 0 {
-                self.gateway.report_dropped(&dropped.cx, work.frame().bytes(), Limit::Orphans(bytes_max), now);
+                self.gateway.report_dropped(&dropped.cx, work.frame().bytes(), Limit::Memory(Use::Requests), now);
             }
             self.reply(dropped.cx.reply, Reply::Nothing);
         }

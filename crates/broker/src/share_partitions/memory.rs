@@ -91,7 +91,7 @@ impl Allowance<'_> {
     }
 
     pub fn report(&self, action: &'static str, shares: &mut SharePartitions, world: &World<'_>) {
-        let limit = Limit::SharePartitions(world.memory.limit(Use::SharePartitions));
+        let limit = Limit::Memory(Use::SharePartitions);
         let conn = shares.session(self.session).map(|session| session.conn);
         if !matches!(shares.outcomes.last(), Some(Outcome::Limited { conn: last, .. }) if *last == conn) {
             shares.outcomes.push(Outcome::Limited { conn, action, limit });
@@ -153,12 +153,11 @@ impl SharePartitions {
         let group = &self.groups[&id];
         let session = group.sessions.values().next();
         let client = session.map_or_else(ClientKey::default, |session| session.client);
-        let limit = world.memory.limit(Use::SharePartitions);
         let fits =
             count <= INCLUDED_RANGES || (count - INCLUDED_RANGES) * RANGE_BYTES <= self.room(client, world).for_ranges;
         if let Some(session) = session.filter(|_| !fits) {
             let (conn, action) = (Some(session.conn), "left partitions out of a share fetch");
-            self.outcomes.push(Outcome::Limited { conn, action, limit: Limit::SharePartitions(limit) });
+            self.outcomes.push(Outcome::Limited { conn, action, limit: Limit::Memory(Use::SharePartitions) });
         }
         fits
     }

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use broker::{Limit, UNCOUNTED_RESPONSE_BYTES};
+use broker::{Limit, UNCOUNTED_RESPONSE_BYTES, Use};
 use mio::Token;
 
 use super::Channels;
@@ -59,8 +59,7 @@ impl Channels {
 
     /// Returns the connections that have to give up their stalled frames, because others wait for that memory.
     pub fn evict_slow_senders(&mut self, node: &mut NodeLock) -> Vec<Token> {
-        let share = reserve_frames(node).share;
-        self.budget.scarce_from = share / 2;
+        self.budget.scarce_from = reserve_frames(node).share / 2;
         let mut evicted = Vec::new();
         for (token, channel) in &mut self.all {
             // A connection that the node holds back cannot send, unless the cause is that it does not read.
@@ -69,7 +68,7 @@ impl Channels {
                 && channel.check_progress(is_excused) >= STALLED_CHECKS
                 && node.shared().reservations.is_contested(*token)
             {
-                node.evicted(id, Limit::Frames(share), clock::now());
+                node.evicted(id, Limit::Memory(Use::Frames), clock::now());
                 evicted.push(*token);
             }
         }
@@ -122,7 +121,7 @@ impl Channels {
                     && responses.total() > limit
                     && responses.held_by(channel.client) > level
                 {
-                    node.evicted(id, Limit::Responses(share), now);
+                    node.evicted(id, Limit::Memory(Use::Responses), now);
                     bytes -= std::mem::take(&mut channel.charge).bytes();
                     evicted.push(*token);
                 }

@@ -272,7 +272,7 @@ impl Sessions {
             return Some(Limit::MissingPartitions(MISSING_MAX));
         }
         let (own, total) = self.cache.lock().bytes_of(client);
-        (!may_add(session.bytes(), own, total, world)).then(|| Limit::Sessions(world.memory.limit(Use::Sessions)))
+        (!may_add(session.bytes(), own, total, world)).then_some(Limit::Memory(Use::Sessions))
     }
 
     /// The id of the fetch that waits in a session.
