@@ -73,7 +73,10 @@ pub enum ReadEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reservation {
     None,
-    Waiting,
+    /// The frame has waited during this many checks for slow senders.
+    Waiting {
+        checks: u8,
+    },
     /// The frame had `bytes` when it last made progress, which was `checks` checks for slow senders ago.
     Granted {
         bytes: usize,
@@ -203,6 +206,13 @@ impl Channel {
         } else {
             *checks = checks.saturating_add(1);
         }
+        *checks
+    }
+
+    /// Returns the number of checks at which a client's frame has waited for its reservation.
+    pub fn check_wait(&mut self) -> u8 {
+        let Reservation::Waiting { checks } = &mut self.reservation else { return 0 };
+        *checks = checks.saturating_add(u8::from(!self.is_from_node));
         *checks
     }
 

@@ -17,7 +17,7 @@ use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use self::backlog::{OutputKind, WriteBacklog};
-use self::memory::{ReaderScan, reserve_frames};
+use self::memory::{ReaderScan, change_reservations};
 use self::ready::LONG_READ;
 pub use self::ready::{Lane, ReadyQueue};
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation, TurnClock};
@@ -230,8 +230,7 @@ impl Channels {
                         self.ready.count(channel.lane_client(), lane, receiving + handling, work, clock::mono_ms);
                         if channel.reservation != Reservation::None && channel.reader.kept() == 0 {
                             channel.reservation = Reservation::None;
-                            reserve_frames(node);
-                            node.shared().release_frame(token);
+                            change_reservations(node, |shared| shared.release_frame(token));
                         }
                         end
                     }
@@ -304,7 +303,7 @@ impl Channels {
         {
             let Some(channel) = all.get_mut(&token) else { continue };
             channel.is_queued = false;
-            if !channel.readable || paused.contains(&token) || channel.reservation == Reservation::Waiting {
+            if !channel.readable || paused.contains(&token) || matches!(channel.reservation, Reservation::Waiting { .. }) {
                 continue;
             }
             if matches!(channel.encryption, Encryption::Handshaking { .. }) {
@@ -534,7 +533,7 @@ impl Channels {
         let channel = self.all.get(&token)?;
         let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
             && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
-            && channel.reservation != Reservation::Waiting;
+            && !matches!(channel.reservation, Reservation::Waiting { .. });
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
         self.paused.remove(&token);
         Some(channel)

@@ -10,23 +10,25 @@ use mio::Token;
 /// in the first class, and producers' default limits lie in the second.
 const CLASSES: [(usize, usize); 3] = [(64 << 10, 1), (2 << 20, 3), (usize::MAX, 8)];
 const LARGE: usize = CLASSES.len() - 1;
+/// A frame that only a raised `socket.request.max.bytes` allows counts as this much, so that it fits the smallest budget.
+const CLAIM_BYTES_MAX: usize = 128 << 20;
 
 /// The memory that frames may have at the moment.
 #[derive(Clone, Copy)]
 pub struct FrameRoom {
     /// Frames need no reservation until they hold half of this.
     pub share: usize,
-    /// The pool for clients' large frames, and whether a single one may exceed it.
-    large: (usize, bool),
+    /// The pool for clients' large frames.
+    large: usize,
 }
 
 impl FrameRoom {
     pub fn of(node: &Node) -> FrameRoom {
         let memory = node.memory();
-        let (bytes, may_exceed) = memory.room_for_large_frames();
+        let large = memory.room_for_large_frames();
         match usize::try_from(node.config().queued_max_request_bytes) {
-            Ok(share @ 1..) => FrameRoom { share, large: (bytes.min(share), may_exceed) },
-            _ => FrameRoom { share: memory.requests_limit() / 4, large: (bytes, may_exceed) },
+            Ok(share @ 1..) => FrameRoom { share, large: large.min(share) },
+            _ => FrameRoom { share: memory.requests_limit() / 4, large },
         }
     }
 }
@@ -62,10 +64,10 @@ impl Reservations {
     pub fn resize(&mut self, room: FrameRoom) -> Vec<Token> {
         for pools in [&mut self.of_clients, &mut self.of_nodes] {
             for (pool, (_, eighths)) in pools.iter_mut().zip(CLASSES) {
-                (pool.limit, pool.may_exceed) = (room.share / 8 * eighths, true);
+                pool.limit = room.share / 8 * eighths;
             }
         }
-        (self.of_clients[LARGE].limit, self.of_clients[LARGE].may_exceed) = room.large;
+        self.of_clients[LARGE].limit = room.large;
         self.of_clients.iter_mut().chain(&mut self.of_nodes).flat_map(Pool::grant).collect()
     }
 
@@ -75,7 +77,7 @@ impl Reservations {
         let pool = self.pool(class, sender);
         // A frame counts as half a pool at most, so that two senders can always send at once. Two large ones of clients may not fit the node.
         let is_exact = class == LARGE && matches!(sender, Sender::Client(_));
-        let bytes = if is_exact { frame_bytes } else { frame_bytes.min(pool.limit / 2).max(1) };
+        let bytes = frame_bytes.min(if is_exact { CLAIM_BYTES_MAX } else { pool.limit / 2 }).max(1);
         let claim = Claim { class, sender, bytes, number: pool.next_number() };
         pool.update(sender, |account| {
             account.turn.get_or_insert(claim.number);
@@ -96,6 +98,11 @@ impl Reservations {
             }
         });
         pool.grant()
+    }
+
+    /// The bytes that clients' large frames have reserved.
+    pub fn large_bytes(&self) -> usize {
+        self.of_clients[LARGE].used
     }
 
     /// Whether a sender waits for the connection's pool and holds no more of it than the connection's sender.
@@ -125,8 +132,6 @@ struct Account {
 #[derive(Default)]
 struct Pool {
     limit: usize,
-    /// An empty pool takes a frame of any size.
-    may_exceed: bool,
     used: usize,
     accounts: BTreeMap<Sender, Account>,
     queue: BTreeSet<(usize, Option<u64>, Sender)>,
@@ -153,16 +158,17 @@ impl Pool {
         }
     }
 
-    /// Returns the next frame that fits. No frame overtakes that of a sender which holds nothing, so a large one cannot starve.
+    /// Returns the next frame that fits. No frame overtakes that of a sender which holds nothing, so a large one cannot starve,
+    /// unless that one exceeds the whole pool.
     fn next_frame(&self) -> Option<(Sender, u64, Token, usize)> {
         let free = self.limit.saturating_sub(self.used);
         for &(held, _, sender) in &self.queue {
             let (&number, &(token, bytes)) = self.accounts[&sender].waiting.first_key_value()?;
             // A sender's further frames must leave as much free as it holds.
             let spare = if held == 0 { 0 } else { held + bytes };
-            if (self.used == 0 && self.may_exceed) || bytes + spare <= free {
+            if bytes + spare <= free {
                 return Some((sender, number, token, bytes));
-            } else if held == 0 || held > free {
+            } else if (held == 0 && bytes <= self.limit) || held > free {
                 break;
             }
         }
@@ -192,7 +198,7 @@ mod tests {
 
     fn reservations() -> Reservations {
         let mut reservations = Reservations::default();
-        reservations.resize(FrameRoom { share: 32 * MIB, large: (SHARE, true) });
+        reservations.resize(FrameRoom { share: 32 * MIB, large: SHARE });
         reservations
     }
 
@@ -227,11 +233,11 @@ mod tests {
     #[test]
     fn a_large_frame_waits_until_the_nodes_other_requests_leave_room() {
         let mut reservations = reservations();
-        let room = |mib: usize, may_exceed| FrameRoom { share: 32 * MIB, large: (mib * MIB, may_exceed) };
-        reservations.resize(room(0, false));
-        assert!((1..=3).all(|id| reservations.request(Token(id.into()), client(id), 90 * MIB).is_empty()));
-        let granted = [room(64, true), room(170, true), room(180, false)].map(|room| reservations.resize(room));
-        assert_eq!(granted, [vec![Token(1)], vec![], vec![Token(2)]]);
+        let room = |mib: usize| FrameRoom { share: 32 * MIB, large: mib * MIB };
+        reservations.resize(room(0));
+        assert!([(1, 90), (2, 90), (3, 5)].iter().all(|(id, mib)| reservations.request(Token(*id), client(*id as u8), mib * MIB).is_empty()));
+        let granted = [64, 170, 185].map(|mib| reservations.resize(room(mib)));
+        assert_eq!(granted, [[Token(3)], [Token(1)], [Token(2)]]);
     }
 
     #[test]

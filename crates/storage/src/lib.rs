@@ -81,7 +81,7 @@ pub use stray_logs::{StrayKind, StrayLog};
 pub use tiered::{LocalSegment, RemoteState};
 pub use truncation::{Truncation, TruncationWork};
 pub use txn_index::AbortedTxn;
-pub use unpacking::{find_record_in, large_batch_turn, with_records};
+pub use unpacking::{ORDINARY_BATCH_BYTES, find_record_in, large_batch_turn, with_records};
 pub use verification::{Guard, Verification};
 pub use witness::{BootNote, LogEnd};
 pub use writes::{DirectoryWrites, WriteOutput, WriteWork};

@@ -10,7 +10,7 @@ use protocol::records::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX, RecordError,
 use crate::disk::FileRef;
 
 /// A batch up to this size, stored or unpacked, needs no turn.
-const ORDINARY_BATCH_BYTES: usize = 8 << 20;
+pub const ORDINARY_BATCH_BYTES: usize = 8 << 20;
 
 /// Waits until no other thread has a large batch in memory. The holder must free its own before it drops the turn.
 pub fn large_batch_turn() -> MutexGuard<'static, ()> {

@@ -13,7 +13,7 @@ use storage::{OwnedPayload, Payload};
 
 /// A step ends after the batch with which it has done this much work, so that other requests get their turn.
 const STEP_BYTES: usize = 8 << 20;
-/// A batch that needs more work than this is large. It can take a second and 100 MiB, so only one worker handles such batches.
+/// A batch that needs more work than this is large, and so is one that has to take turns in `storage`. It can take a second and 100 MiB, so only one worker handles such batches.
 const LARGE_BYTES: usize = 32 << 20;
 
 /// The result of [`prepare`](protocol::records::prepare).
@@ -123,7 +123,7 @@ impl BatchValidation {
     pub fn step(&mut self, has_time: impl Fn() -> bool) {
         self.has_begun = true;
         let _turn = self.is_large.then(storage::large_batch_turn);
-        let mut scratch = Scratch::with_room_for(if self.is_large { DECOMPRESSED_BYTES_MAX } else { LARGE_BYTES });
+        let mut scratch = Scratch::with_room_for(if self.is_large { DECOMPRESSED_BYTES_MAX } else { storage::ORDINARY_BATCH_BYTES });
         let mut work_left = if self.is_compressing() { 0 } else { STEP_BYTES };
         loop {
             if let Some((key, mut recompression)) = self.current.take() {

@@ -56,6 +56,8 @@ impl MemoryBudget {
 pub enum Use {
     /// Requests that have arrived in part.
     Frames,
+    /// The whole length of the large ones among them.
+    Reserved,
     /// Requests that wait for their response.
     Requests,
     /// Requests whose handlers have not run yet.
@@ -86,6 +88,7 @@ pub enum Use {
 /// The kinds in their order, each with its label in the metrics.
 const KINDS: [(Use, &str); Use::Other as usize + 1] = [
     (Use::Frames, "frames"),
+    (Use::Reserved, "reserved_frames"),
     (Use::Requests, "requests"),
     (Use::Holds, "held_requests"),
     (Use::Lists, "lists"),
@@ -172,7 +175,11 @@ impl Memory {
     }
 
     fn requests(&self) -> usize {
-        self.used[..FIRST_STATE].iter().map(|bytes| bytes.load(Relaxed)).sum()
+        self.used(Use::Frames).max(self.used(Use::Reserved)) + self.complete_requests()
+    }
+
+    fn complete_requests(&self) -> usize {
+        self.used[Use::Requests as usize..FIRST_STATE].iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
 
     fn state(&self) -> usize {
@@ -229,11 +236,10 @@ impl Memory {
         self.state().saturating_sub(self.state_limit() / 8 * 7)
     }
 
-    /// The bytes that clients' large frames may reserve together, and whether a single one may exceed that. They may take all that
-    /// the state leaves, because one of them can be larger than the ledger for requests.
-    pub fn room_for_large_frames(&self) -> (usize, bool) {
-        let (limit, others) = self.ledger_of(Use::Frames);
-        (self.left_by_state().saturating_sub(others), others <= limit)
+    /// The bytes that clients' large frames may reserve together. They may take all that the state leaves, because one of them can be
+    /// larger than the ledger for requests.
+    pub fn room_for_large_frames(&self) -> usize {
+        self.left_by_state().saturating_sub(self.complete_requests())
     }
 
     pub(crate) fn shares(&self) -> Vec<MemoryShare> {
@@ -284,9 +290,10 @@ mod tests {
     #[test]
     fn large_holders_of_all_kinds_lock_out_no_small_one_and_the_sum_is_bounded() {
         let memory = smallest();
-        KINDS.iter().rev().for_each(|(kind, _)| _ = fill(&memory, *kind));
-        assert!(KINDS.iter().all(|(kind, _)| fill(&memory, *kind) == 2 * MIB));
-        KINDS.iter().cycle().take(1_000).for_each(|(kind, _)| _ = fill(&memory, *kind));
+        let kinds = &KINDS[Use::Requests as usize..];
+        kinds.iter().rev().for_each(|(kind, _)| _ = fill(&memory, *kind));
+        assert!(kinds.iter().all(|(kind, _)| fill(&memory, *kind) == 2 * MIB));
+        kinds.iter().cycle().take(1_000).for_each(|(kind, _)| _ = fill(&memory, *kind));
         assert_eq!((memory.state(), memory.requests()), (256 * MIB, 128 * MIB));
     }
 

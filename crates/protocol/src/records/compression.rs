@@ -59,13 +59,14 @@ pub struct Scratch {
     zstd: ZstdContext,
     /// The work that the validation of produced batches may still do, in decompressed bytes.
     allowance: usize,
-    keeps_large_buffer: bool,
+    /// The size of a buffer that is reused and does not grow for a produced batch.
+    room: Option<usize>,
 }
 
 impl Default for Scratch {
     fn default() -> Self {
         let (buf, block, zstd) = Default::default();
-        Scratch { buf, block, zstd, allowance: usize::MAX, keeps_large_buffer: false }
+        Scratch { buf, block, zstd, allowance: usize::MAX, room: None }
     }
 }
 
@@ -73,10 +74,10 @@ impl Scratch {
     /// Returns one whose buffer never moves for batches up to this size. The buffer is only address space until a batch fills it, while one
     /// that grows leaves its smaller predecessors to the allocator for a while. The owner frees the memory by dropping it.
     pub fn with_room_for(bytes: usize) -> Scratch {
-        Scratch { buf: Vec::with_capacity(bytes + 1), keeps_large_buffer: true, ..Scratch::default() }
+        Scratch { buf: Vec::with_capacity(bytes + 1), room: Some(bytes), ..Scratch::default() }
     }
 
-    /// Limits the work on the produced batches that follow. A batch that needs more fails, and leaves an allowance of 0.
+    /// Limits the work on the produced batches that follow. A batch that needs more, or more room, fails and leaves an allowance of 0.
     pub fn set_allowance(&mut self, bytes: usize) {
         self.allowance = bytes;
     }
@@ -101,9 +102,13 @@ impl Scratch {
         if compression == Compression::Zstd {
             self.spend(2 * CODEC_SETUP_BYTES * zstd_blocks(bytes).saturating_sub(1))?;
         }
-        let max = self.allowance.min(DECOMPRESSED_BYTES_MAX);
+        let max = self.allowance.min(self.room.unwrap_or(DECOMPRESSED_BYTES_MAX));
         let result = unpack(compression, bytes, Strictness::Strict, max, self).map(drop);
-        self.spend(if result == Err(RecordError::ExpandsBeyond(max)) { max } else { self.buf.len() })?;
+        self.spend(match result {
+            Err(RecordError::ExpandsBeyond(_)) if max < DECOMPRESSED_BYTES_MAX => self.allowance,
+            Err(RecordError::ExpandsBeyond(_)) => max,
+            _ => self.buf.len(),
+        })?;
         result.map(|()| &self.buf[..])
     }
 }
@@ -210,7 +215,7 @@ pub(super) fn unpack<'s>(
     max: usize,
     scratch: &'s mut Scratch,
 ) -> Result<&'s [u8], RecordError> {
-    if scratch.buf.capacity() > SCRATCH_KEPT_MAX && !scratch.keeps_large_buffer {
+    if scratch.buf.capacity() > SCRATCH_KEPT_MAX && scratch.room.is_none() {
         scratch.buf = Vec::new();
     }
     let out = &mut scratch.buf;

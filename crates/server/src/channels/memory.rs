@@ -11,9 +11,12 @@ use crate::channel::{Channel, Purpose, Reservation};
 use crate::clock;
 use crate::node_lock::NodeLock;
 use crate::reservations::{FrameRoom, Sender};
+use crate::shared::Shared;
 
 /// A frame has stalled if it has made no progress at this many checks, which are half a second apart.
 const STALLED_CHECKS: u8 = 4;
+/// Clients have given up a request that has waited this long, and the node cannot see their close behind its bytes.
+const WAITING_CHECKS: u8 = 240;
 /// A client has stopped reading if its socket has taken nothing for this long.
 const STALLED_MS: i64 = 1_000;
 
@@ -28,11 +31,14 @@ pub(super) struct ReaderScan {
     bytes: usize,
 }
 
-/// Grants the reservations that the node's other requests leave room for now.
-pub(super) fn reserve_frames(node: &mut NodeLock) -> FrameRoom {
+/// Makes a change within the room that the node's other requests leave now, and reports the result to their ledger.
+pub(super) fn change_reservations(node: &mut NodeLock, change: impl FnOnce(&mut Shared)) -> FrameRoom {
     node.count_requests();
     let room = FrameRoom::of(node);
     node.shared().resize_reservations(room);
+    change(&mut node.shared());
+    let reserved = node.shared().reservations.large_bytes();
+    node.memory().set(Use::Reserved, reserved);
     room
 }
 
@@ -45,9 +51,8 @@ impl Channels {
             Purpose::Conn { .. } if channel.is_from_node => Sender::Node(channel.client),
             Purpose::Conn { .. } => Sender::Client(channel.client),
         };
-        channel.reservation = Reservation::Waiting;
-        reserve_frames(node);
-        node.shared().reserve_frame(token, sender, channel.reader.announced());
+        channel.reservation = Reservation::Waiting { checks: 0 };
+        change_reservations(node, |shared| shared.reserve_frame(token, sender, channel.reader.announced()));
     }
 
     pub fn on_reserved(&mut self, token: Token) {
@@ -57,16 +62,16 @@ impl Channels {
         }
     }
 
-    /// Returns the connections that have to give up their stalled frames, because others wait for that memory.
+    /// Returns the connections that have to give up their stalled frames, because others wait for that memory, and those that wait in vain.
     pub fn evict_slow_senders(&mut self, node: &mut NodeLock) -> Vec<Token> {
-        self.budget.scarce_from = reserve_frames(node).share / 2;
+        self.budget.scarce_from = change_reservations(node, |_| {}).share / 2;
         let mut evicted = Vec::new();
         for (token, channel) in &mut self.all {
             // A connection that the node holds back cannot send, unless the cause is that it does not read.
             let is_excused = !channel.write_blocked && self.paused.contains(token);
             if let Purpose::Conn { id, .. } = channel.purpose
-                && channel.check_progress(is_excused) >= STALLED_CHECKS
-                && node.shared().reservations.is_contested(*token)
+                && ((channel.check_progress(is_excused) >= STALLED_CHECKS && node.shared().reservations.is_contested(*token))
+                    || channel.check_wait() >= WAITING_CHECKS)
             {
                 node.evicted(id, Limit::Memory(Use::Frames), clock::now());
                 evicted.push(*token);
