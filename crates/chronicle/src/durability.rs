@@ -40,7 +40,8 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         ),
         EventKind::Quarantined { topic, reason, first_offset, last_offset, bytes, .. } => {
             let cause = match reason.as_str() {
-                "lost-by-leader" => "the leader may lack records that were committed".to_owned(),
+                "lost-by-leader" => "the leader lacks records that were committed".to_owned(),
+                "moved" => "the partition has moved away, and its leader may lack some of them".to_owned(),
                 "expired-by-leader" => {
                     "the leader's log starts behind them, and this broker knows of no other copy".to_owned()
                 }

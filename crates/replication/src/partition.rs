@@ -355,7 +355,7 @@ impl Partition {
         let copied_ends = remaining.iter().filter_map(|id| self.follower_offsets(*id)).map(|offsets| offsets.end);
         let copied_end = copied_ends.fold(self.high_watermark, Offset::max);
         let tail = if self.confirmed_epoch < doubtful_epoch {
-            Some((Offset::ZERO, Reason::LostByLeader))
+            Some((Offset::ZERO, Reason::Moved))
         } else if self.may_have_last_copy {
             Some((Offset::ZERO, Reason::ExpiredByLeader))
         } else {

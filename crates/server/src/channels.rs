@@ -303,7 +303,10 @@ impl Channels {
         {
             let Some(channel) = all.get_mut(&token) else { continue };
             channel.is_queued = false;
-            if !channel.readable || paused.contains(&token) || matches!(channel.reservation, Reservation::Waiting { .. }) {
+            if !channel.readable
+                || paused.contains(&token)
+                || matches!(channel.reservation, Reservation::Waiting { .. })
+            {
                 continue;
             }
             if matches!(channel.encryption, Encryption::Handshaking { .. }) {

@@ -235,7 +235,11 @@ mod tests {
         let mut reservations = reservations();
         let room = |mib: usize| FrameRoom { share: 32 * MIB, large: mib * MIB };
         reservations.resize(room(0));
-        assert!([(1, 90), (2, 90), (3, 5)].iter().all(|(id, mib)| reservations.request(Token(*id), client(*id as u8), mib * MIB).is_empty()));
+        assert!(
+            [(1, 90), (2, 90), (3, 5)]
+                .iter()
+                .all(|(id, mib)| reservations.request(Token(*id), client(*id as u8), mib * MIB).is_empty())
+        );
         let granted = [64, 170, 185].map(|mib| reservations.resize(room(mib)));
         assert_eq!(granted, [[Token(3)], [Token(1)], [Token(2)]]);
     }

@@ -35,11 +35,19 @@ pub enum Reason {
     Damaged,
     /// The log had to continue behind these records, and neither remote storage nor a mirror's source has them.
     ExpiredByLeader,
+    /// A whole log whose partition has moved away. The leader may lack some of its records, and may have compacted others.
+    Moved,
 }
 
 impl Reason {
-    pub const ALL: [Reason; 5] =
-        [Reason::Diverged, Reason::TornWrite, Reason::LostByLeader, Reason::Damaged, Reason::ExpiredByLeader];
+    pub const ALL: [Reason; 6] = [
+        Reason::Diverged,
+        Reason::TornWrite,
+        Reason::LostByLeader,
+        Reason::Damaged,
+        Reason::ExpiredByLeader,
+        Reason::Moved,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -48,6 +56,7 @@ impl Reason {
             Reason::LostByLeader => "lost-by-leader",
             Reason::Damaged => "damaged",
             Reason::ExpiredByLeader => "expired-by-leader",
+            Reason::Moved => "moved",
         }
     }
 

@@ -191,8 +191,6 @@ impl Coordinators {
         if !changed {
             return;
         }
-        self.deleted_topics.extend(delta.topics_deleted.keys());
-        self.deleted_topics.drain(..self.deleted_topics.len().saturating_sub(super::DELETED_TOPICS_MAX));
         self.on_share_topics_changed(delta, world);
         let deleted: BTreeMap<String, Uuid> =
             delta.topics_deleted.iter().map(|(id, topic)| (topic.name.clone(), *id)).collect();
@@ -268,7 +266,7 @@ impl Coordinators {
         let mut make = |_epoch: i32| GroupShard::new(config, rng.u64(..), world.now);
         let busy = self.groups.runtime.drive(topic, replicas, &mut make, world, world.now);
         while let Some(partition) = self.groups.runtime.take_loaded() {
-            let was_deleted = |id| !world.image.topics.contains_key(&id) && self.deleted_topics.contains(&id);
+            let was_deleted = |id| metadata::is_topic_deleted(world.image, id);
             self.groups
                 .runtime
                 .serving(partition)

@@ -118,13 +118,15 @@ impl Coordinators {
         Sender { key, may_assign, may_operate: self.has_share_room(key), request_bytes: 0 }
     }
 
-    /// Offsets that Apache Kafka would have expired by now make room before any client is refused.
+    /// Offsets that Apache Kafka would have expired by now make room before any client is refused. Their loss makes a group skip or
+    /// repeat records, so they stay while they take little.
     pub(super) fn maybe_shed_overdue_offsets(&mut self, world: &World<'_>) {
         if world.now.mono_ms < self.memory.shed_due_ms {
             return;
         }
         self.memory.shed_due_ms = world.now.mono_ms + SHED_INTERVAL_MS;
-        if world.memory.surplus() > 0 && self.serving_groups().any(|shard| shard.has_overdue_offsets()) {
+        let overdue_bytes = || self.serving_groups().map(|shard| shard.overdue_offset_bytes()).sum::<usize>();
+        if world.memory.surplus() > 0 && overdue_bytes() > world.memory.budget().buffer() {
             self.groups.runtime.for_each_loaded(|shard| shard.shed_overdue_offsets(world.now));
         }
     }

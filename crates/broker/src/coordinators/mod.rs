@@ -29,8 +29,6 @@ mod transactions;
 mod upkeep;
 mod verification;
 
-use std::collections::VecDeque;
-
 use coordinator::OFFSETS_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::config::NodeConfig;
@@ -38,7 +36,6 @@ use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::refusal::Refuse;
 use protocol::time::Now;
-use protocol::wire::Uuid;
 use protocol::{NodeId, Offset, PartitionKey};
 use replication::AppendRefused;
 
@@ -70,8 +67,6 @@ pub(crate) use too_early::{PREREQUISITE_WAIT_MS, Prerequisite};
 pub(crate) use transactions::{CoordinatorOp, Waiting};
 pub(crate) use verification::{PendingWrite, TransactionSupport, VerificationRequest, VerificationResults};
 
-const DELETED_TOPICS_MAX: usize = 10_000;
-
 pub(crate) struct Coordinators {
     rng: fastrand::Rng,
     /// Work for the node, until [`Coordinators::take_outcomes`] takes it.
@@ -85,8 +80,6 @@ pub(crate) struct Coordinators {
     producer_ids: ProducerIds,
     remote_offsets: RemoteOffsets,
     memory: CoordinatorMemory,
-    /// The latest deleted topics, for the shards that load after a deletion.
-    deleted_topics: VecDeque<Uuid>,
     /// The group epochs that heartbeats of streams groups have bumped.
     pub streams_rebalances: u64,
 }
@@ -105,7 +98,6 @@ impl Coordinators {
             producer_ids: ProducerIds::default(),
             remote_offsets: RemoteOffsets::default(),
             memory: CoordinatorMemory::default(),
-            deleted_topics: VecDeque::new(),
             streams_rebalances: 0,
         }
     }

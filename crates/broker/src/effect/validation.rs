@@ -123,7 +123,8 @@ impl BatchValidation {
     pub fn step(&mut self, has_time: impl Fn() -> bool) {
         self.has_begun = true;
         let _turn = self.is_large.then(storage::large_batch_turn);
-        let mut scratch = Scratch::with_room_for(if self.is_large { DECOMPRESSED_BYTES_MAX } else { storage::ORDINARY_BATCH_BYTES });
+        let mut scratch =
+            Scratch::with_room_for(if self.is_large { DECOMPRESSED_BYTES_MAX } else { storage::ORDINARY_BATCH_BYTES });
         let mut work_left = if self.is_compressing() { 0 } else { STEP_BYTES };
         loop {
             if let Some((key, mut recompression)) = self.current.take() {

@@ -386,7 +386,7 @@ impl SharePartitions {
                     None => attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading },
                 },
                 Ok(ReadProgress::Nothing) if self.reserved_ranges(key) >= limits.ranges_max => {
-                    allowance.report("left records out of a share fetch", self, world)
+                    allowance.report("left records out of a share fetch", self)
                 }
                 Ok(ReadProgress::NoMemory) => retry_ms = Some(world.now.mono_ms + MEMORY_RETRY_MS),
                 Ok(_) => {}

@@ -85,12 +85,12 @@ impl Allowance<'_> {
         let bytes = &mut self.room(shares, world).for_sessions;
         let fits = bytes.checked_sub(needed).map(|left| *bytes = left).is_some();
         if !fits {
-            self.report("left partitions out of a share fetch", shares, world);
+            self.report("left partitions out of a share fetch", shares);
         }
         fits
     }
 
-    pub fn report(&self, action: &'static str, shares: &mut SharePartitions, world: &World<'_>) {
+    pub fn report(&self, action: &'static str, shares: &mut SharePartitions) {
         let limit = Limit::Memory(Use::SharePartitions);
         let conn = shares.session(self.session).map(|session| session.conn);
         if !matches!(shares.outcomes.last(), Some(Outcome::Limited { conn: last, .. }) if *last == conn) {

@@ -233,21 +233,22 @@ fn coordinators_that_have_missed_a_deletion_drop_the_share_state_of_that_topic()
 }
 
 #[test]
-fn overdue_offsets_stay_until_memory_is_short() {
-    let more =
-        "zwirn.memory.max.bytes=0\noffsets.topic.replication.factor=1\noffsets.retention.check.interval.ms=10000\n";
+fn overdue_offsets_stay_until_they_make_memory_short() {
+    let more = "zwirn.memory.max.bytes=0\noffsets.topic.replication.factor=1\noffsets.retention.check.interval.ms=10000\noffset.metadata.max.bytes=32000\n";
     let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
     cluster.run_until_ready();
     cluster.create_topic_with(1, "t", 30, 1, &[("retention.ms", "-1")]);
     cluster.coordinator(0, "g");
     cluster.run(1_000);
-    assert_eq!(cluster.commit_with("g", 0), ErrorCode::None);
+    cluster.occupy(1, 160 * MIB);
     let month_ms = 30 * 24 * 3_600_000;
-    cluster.now.wall_ms += month_ms;
-    cluster.now.mono_ms += month_ms;
-    cluster.run(30_000);
-    assert!(cluster.memory_of("coordinators") > 0);
-    cluster.occupy(1, 170 * MIB);
-    cluster.run(3_000);
-    assert_eq!(cluster.memory_of("coordinators"), 0);
+    let are_kept = [10, 20].map(|groups| {
+        (0..groups).for_each(|group| assert_eq!(cluster.commit_with(&format!("g{group}"), 32_000), ErrorCode::None));
+        let before = cluster.memory_of("coordinators");
+        cluster.now.wall_ms += month_ms;
+        cluster.now.mono_ms += month_ms;
+        cluster.run(30_000);
+        cluster.memory_of("coordinators") > before / 10 * 9
+    });
+    assert_eq!(are_kept, [true, false]);
 }

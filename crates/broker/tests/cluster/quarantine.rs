@@ -145,7 +145,7 @@ fn a_frozen_leader_that_is_removed_after_an_unclean_election_keeps_its_records()
     cluster.reassign(follower, vec![follower]);
     cluster.resume(leader);
     cluster.run(5_000);
-    assert_eq!(cluster.leftovers(leader), (vec![], vec![(Reason::LostByLeader, 0, 0)]));
+    assert_eq!(cluster.leftovers(leader), (vec![], vec![(Reason::Moved, 0, 0)]));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_replica_that_truncates_during_an_unclean_election_keeps_its_records() {
     cluster.run(500);
     cluster.release_disks();
     cluster.run(5_000);
-    let entries = vec![(Reason::Diverged, 1, 1), (Reason::LostByLeader, 0, 0)];
+    let entries = vec![(Reason::Diverged, 1, 1), (Reason::Moved, 0, 0)];
     assert_eq!(cluster.leftovers(first), (vec![], entries));
 }
 

@@ -89,7 +89,7 @@ fn a_moved_log_that_has_missed_an_unclean_election_goes_to_the_quarantine() {
         assert_eq!(cluster.produce(follower, topic, "later"), (ErrorCode::None, 1));
         cluster.reassign(follower, vec![follower]);
         cluster.return_after_a_while(leader);
-        assert_eq!(cluster.leftovers(leader), (vec![], vec![(Reason::LostByLeader, 0, 1)]));
+        assert_eq!(cluster.leftovers(leader), (vec![], vec![(Reason::Moved, 0, 1)]));
     }
 }
 
@@ -120,6 +120,6 @@ fn a_start_moves_an_outdated_stray_to_the_quarantine() {
     disk.rename(Path::new("/data/t-0"), Path::new(&stray)).expect("it exists");
     cluster.reassign(leader, vec![leader]);
     cluster.return_after_a_while(follower);
-    assert_eq!(cluster.leftovers(follower), (vec![], vec![(Reason::LostByLeader, 0, 0)]));
+    assert_eq!(cluster.leftovers(follower), (vec![], vec![(Reason::Moved, 0, 0)]));
     assert!(!cluster.has_log(follower));
 }

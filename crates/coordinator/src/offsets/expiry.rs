@@ -1,7 +1,7 @@
 //! Decides which offsets expire.
 //!
 //! An offset that no member uses is overdue after `offsets.retention.minutes`. It stays beyond that for as long as the cluster asks
-//! ([`ClusterView::offset_extension_ms`]). While the broker is short of memory, each pass removes the oldest of them.
+//! ([`ClusterView::offset_extension_ms`]). While they make the broker short of memory, each pass removes the oldest of them.
 
 use super::{OffsetStore, OffsetView, TopicPartition};
 use crate::cluster::ClusterView;
@@ -13,23 +13,29 @@ pub(crate) struct ExpiryPass {
     pub next_group: String,
     /// It is set if the pass has to free memory.
     extension_max_ms: Option<i64>,
-    /// The longest time that an offset is overdue, among those that this pass and the previous one have kept.
-    overdue_max_ms: Option<i64>,
-    previous_overdue_max_ms: Option<i64>,
+    /// The overdue offsets that this pass and the previous one have kept.
+    kept: Overdue,
+    previous: Overdue,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Overdue {
+    bytes: usize,
+    longest_ms: i64,
 }
 
 impl ExpiryPass {
-    /// Returns the partitions whose offsets expire, or `None` if the group's state allows no expiry.
+    /// Returns the partitions whose offsets expire, or `None` if the group's state allows no expiry. `bytes` is the group's memory.
     pub fn expired(
         &mut self,
-        (id, group): (&str, &dyn GroupKind),
+        (id, group, bytes): (&str, &dyn GroupKind, usize),
         offsets: &OffsetStore,
         cluster: &dyn ClusterView,
         retention_ms: i64,
         now_ms: i64,
     ) -> Option<Vec<TopicPartition>> {
         let (start, consumed) = (group.retention_start()?, group.subscribed_topics());
-        let (mut expired, mut extension) = (Vec::new(), None);
+        let (mut expired, mut extension, count) = (Vec::new(), None, offsets.of_group(id).count());
         for (topic, partition, offset) in offsets.of_group(id) {
             let overdue_ms = now_ms.saturating_sub(due_ms(offset, start, retention_ms));
             if overdue_ms < 0 || consumed.contains(topic) || offsets.pending.has(id, topic, partition) {
@@ -40,7 +46,8 @@ impl ExpiryPass {
             let may_stay =
                 offset.expire_timestamp.is_none() && cluster.topic_id(topic).is_some_and(|id| offset.is_of(id));
             if may_stay && overdue_ms < extension_ms.min(self.extension_max_ms.unwrap_or(i64::MAX)) {
-                self.overdue_max_ms = self.overdue_max_ms.max(Some(overdue_ms));
+                self.kept.bytes += bytes.div_ceil(count);
+                self.kept.longest_ms = self.kept.longest_ms.max(overdue_ms);
             } else {
                 expired.push((topic.to_owned(), partition));
             }
@@ -50,17 +57,17 @@ impl ExpiryPass {
 
     /// Returns the pass that follows this one.
     pub fn next(&self) -> ExpiryPass {
-        ExpiryPass { previous_overdue_max_ms: self.overdue_max_ms, ..Default::default() }
+        ExpiryPass { previous: self.kept, ..Default::default() }
     }
 
-    pub fn has_overdue(&self) -> bool {
-        self.previous_overdue_max_ms.is_some()
+    pub fn overdue_bytes(&self) -> usize {
+        self.previous.bytes
     }
 
     /// Begins a pass that removes the oldest overdue offsets, unless there are none or such a pass is running. Returns whether it has begun.
     pub fn shed(&mut self) -> bool {
-        let Some(overdue_ms) = self.previous_overdue_max_ms else { return false };
-        *self = ExpiryPass { extension_max_ms: Some(overdue_ms / 4 * 3), ..Default::default() };
+        let Overdue { bytes: 1.., longest_ms } = self.previous else { return false };
+        *self = ExpiryPass { extension_max_ms: Some(longest_ms / 4 * 3), ..Default::default() };
         true
     }
 }

@@ -123,8 +123,8 @@ impl GroupShard {
         self.upkeep_write = (next != first).then(|| Ticket(next.0 - 1)).or(self.upkeep_write);
     }
 
-    pub fn has_overdue_offsets(&self) -> bool {
-        self.expiry.has_overdue()
+    pub fn overdue_offset_bytes(&self) -> usize {
+        self.expiry.overdue_bytes()
     }
 
     /// Frees memory by expiring the oldest of the offsets that have stayed beyond `offsets.retention.minutes`.
@@ -153,7 +153,7 @@ impl GroupShard {
                 spent += upkeep_bytes(bytes, true);
                 continue;
             }
-            let (retention_ms, of_group) = (self.cx.config.retention_ms, (id.as_str(), &**group as _));
+            let (retention_ms, of_group) = (self.cx.config.retention_ms, (id.as_str(), &**group as _, bytes));
             let Some(expired) = self.expiry.expired(of_group, &self.offsets, cluster, retention_ms, now.wall_ms) else {
                 continue;
             };

@@ -14,7 +14,7 @@ mod tests;
 mod types;
 mod writes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use faults::Fault;
 use protocol::codec::Record as _;
@@ -73,8 +73,6 @@ pub struct ShareStateShard {
     cold_snapshot_due_ms: i64,
     extra_batches: usize,
     is_sweep_due: bool,
-    /// The topics that have state although the metadata lacks them.
-    missing_since_ms: BTreeMap<Uuid, i64>,
 }
 
 /// Each share partition may always have this many ranges.
@@ -82,7 +80,6 @@ const INCLUDED_BATCHES: usize = 16;
 const BATCH_BYTES: usize = 32;
 /// A snapshot of this many ranges fits into a batch.
 pub const BATCHES_MAX: usize = 35_000;
-const MISSING_TOPIC_MS: i64 = 24 * 3_600_000;
 
 fn extra_batches(state: &PartitionState) -> usize {
     state.batches.len().saturating_sub(INCLUDED_BATCHES)
@@ -106,7 +103,6 @@ impl ShareStateShard {
             cold_snapshot_due_ms: now.mono_ms + config.cold_snapshot_interval_ms,
             extra_batches: 0,
             is_sweep_due: false,
-            missing_since_ms: BTreeMap::new(),
         }
     }
 
@@ -365,22 +361,14 @@ impl ShareStateShard {
         self.rewrites.add(deleted.inspect(|(_, state)| self.extra_batches -= extra_batches(state)).map(|(key, _)| key));
     }
 
-    /// After the load and after each pruning, this deletes the state of topics whose deletion the shard has missed. `was_deleted` need not
-    /// know all of them. A topic that the metadata merely lacks may be adopted again, so its state stays for a day.
-    /// Returns whether it has deleted any.
-    pub fn sweep(&mut self, cluster: &dyn ClusterView, was_deleted: impl Fn(Uuid) -> bool, now: Now) -> bool {
-        if !std::mem::take(&mut self.is_sweep_due) {
-            return false;
+    /// After the load and after each pruning, this deletes the state of topics whose deletion the shard has missed. A topic that the
+    /// metadata merely lacks keeps its state, because it may be adopted again. Returns whether it has deleted any.
+    pub fn sweep(&mut self, was_deleted: impl Fn(Uuid) -> bool) -> bool {
+        let before = self.states.len();
+        if std::mem::take(&mut self.is_sweep_due) {
+            self.delete_topics(was_deleted);
         }
-        let missing = self.states.keys().map(|key| key.topic).filter(|topic| cluster.topic_name(*topic).is_none());
-        let since = |topic| (topic, self.missing_since_ms.get(&topic).copied().unwrap_or(now.mono_ms));
-        let (gone, missing): (BTreeMap<_, _>, _) = BTreeSet::from_iter(missing)
-            .into_iter()
-            .map(since)
-            .partition(|(topic, since_ms)| now.mono_ms - since_ms >= MISSING_TOPIC_MS || was_deleted(*topic));
-        self.missing_since_ms = missing;
-        self.delete_topics(|topic| gone.contains_key(&topic));
-        !gone.is_empty()
+        self.states.len() < before
     }
 
     /// Returns an offset below which the owner should delete the log's records.

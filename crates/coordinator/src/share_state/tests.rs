@@ -399,21 +399,16 @@ fn ranges_beyond_the_first_few_count_as_memory() {
 }
 
 #[test]
-fn the_state_of_a_missing_topic_goes_at_once_if_it_was_deleted_and_otherwise_after_a_day() {
+fn the_state_of_a_missing_topic_goes_only_if_it_was_deleted() {
     for was_deleted in [true, false] {
         let mut h = Harness::new();
         h.call(0, initialize(1, 0)).unwrap();
         h.fail_over();
-        let kept = [0, MISSING_TOPIC_MS - INTERVAL_MS, INTERVAL_MS].map(|ms| {
-            h.advance(ms);
-            h.shard.sweep(&TestCluster::default(), |_| was_deleted, h.now);
-            h.commit();
-            h.shard.states.len()
-        });
-        assert_eq!(kept, if was_deleted { [0, 0, 0] } else { [1, 1, 0] });
+        assert_eq!(h.shard.sweep(|_| was_deleted), was_deleted);
+        h.commit();
         h.pass_intervals(1);
         h.fail_over();
-        assert!(h.shard.states.is_empty());
+        assert_eq!(h.shard.states.is_empty(), was_deleted);
     }
 }
 

@@ -47,7 +47,7 @@ fn the_oldest_overdue_offsets_expire_when_memory_is_short() {
     }
     assert_eq!(h.shard.offset_count(), 400);
     let mut counts = Vec::new();
-    while h.shard.has_overdue_offsets() {
+    while h.shard.overdue_offset_bytes() > 0 {
         h.shard.shed_overdue_offsets(h.now);
         (0..20).for_each(|_| h.advance(0));
         counts.push(h.shard.offset_count());

@@ -70,7 +70,8 @@ impl Channels {
             // A connection that the node holds back cannot send, unless the cause is that it does not read.
             let is_excused = !channel.write_blocked && self.paused.contains(token);
             if let Purpose::Conn { id, .. } = channel.purpose
-                && ((channel.check_progress(is_excused) >= STALLED_CHECKS && node.shared().reservations.is_contested(*token))
+                && ((channel.check_progress(is_excused) >= STALLED_CHECKS
+                    && node.shared().reservations.is_contested(*token))
                     || channel.check_wait() >= WAITING_CHECKS)
             {
                 node.evicted(id, Limit::Memory(Use::Frames), clock::now());

@@ -73,6 +73,8 @@ pub(super) struct Forgotten {
     stored: Arc<Stored>,
     /// The file adds nothing to what the memory knows of these ids.
     recalled: BTreeSet<i64>,
+    /// The cutoff of the latest expiry since the file was written. Timestamps are the clients', so only that expiry may drop a producer.
+    expired_before_ms: i64,
 }
 
 impl Forgotten {
@@ -85,7 +87,8 @@ impl Forgotten {
     }
 
     /// Drops the blocks in which all last timestamps are below `before_ms`. The next file leaves out the other expired producers.
-    pub fn expire(self, before_ms: i64) -> Option<Forgotten> {
+    pub fn expire(mut self, before_ms: i64) -> Option<Forgotten> {
+        self.expired_before_ms = before_ms;
         let stays = |block: &StoredBlock| block.summary.newest_ms >= before_ms;
         if self.stored.blocks.iter().all(stays) {
             return Some(self);
@@ -198,10 +201,11 @@ impl ProducerStates {
     }
 
     /// Selects the producers that have been idle since `idle_ms` or longer. A state without any still leaves its old file.
-    pub(crate) fn begin_forgetting(&self, idle_ms: i64, expired_before_ms: i64) -> Option<Forgetting> {
+    pub(crate) fn begin_forgetting(&self, idle_ms: i64) -> Option<Forgetting> {
         let blocks =
             Vec::from_iter(self.packed.blocks().iter().filter(|block| block.idle_since_ms <= idle_ms).cloned());
-        let old = self.stored().cloned();
+        let (old, expired_before_ms) =
+            (self.stored().cloned(), self.forgotten.as_ref().map_or(i64::MIN, |it| it.expired_before_ms));
         (old.is_some() || !blocks.is_empty()).then_some(Forgetting { blocks, old, expired_before_ms, new: None })
     }
 
@@ -223,7 +227,7 @@ impl ProducerStates {
             |id: &i64| new.as_ref().is_some_and(|new| new.block_of(*id).is_some()) && !self.needs_recall(*id);
         let recalled = self.active.keys().copied().filter(is_whole).collect();
         self.packed.retain_blocks(|block| !is_stored(block));
-        self.forgotten = new.map(|stored| Box::new(Forgotten { stored, recalled }));
+        self.forgotten = new.map(|stored| Box::new(Forgotten { stored, recalled, expired_before_ms: i64::MIN }));
     }
 }
 
@@ -256,8 +260,11 @@ pub struct Forgetting {
 impl Forgetting {
     pub fn run(&mut self, file: &mut ForgottenFile) -> io::Result<()> {
         let (mut blocks, mut pending) = (Vec::new(), Vec::new());
+        let mut newer = self.blocks.iter().flat_map(Block::producers).map(|(id, _)| id).peekable();
         merge(self.old.as_deref(), self.blocks.iter().flat_map(Block::producers), |producer| {
-            pending.extend(Some(producer).filter(|(_, entry)| entry.last_timestamp >= self.expired_before_ms));
+            if newer.next_if_eq(&producer.0).is_some() || producer.1.last_timestamp >= self.expired_before_ms {
+                pending.push(producer);
+            }
             if pending.len() == BLOCK_PRODUCERS {
                 blocks.push(file.append(&std::mem::take(&mut pending))?);
             }

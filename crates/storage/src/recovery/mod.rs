@@ -116,7 +116,7 @@ impl Log {
                     && producer_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > producer_bytes_max
                 {
                     let root = dir.parent().unwrap_or(dir);
-                    log.forget_idle_now(&mut forgotten.lock().expect("not poisoned"), root, options.now);
+                    log.forget_idle_now(&mut forgotten.lock().expect("not poisoned"), root);
                 }
                 opened.lock().expect("not poisoned").insert(index, log);
             }

@@ -54,7 +54,7 @@ impl Log {
         self.replay_producers()?;
         self.producers.pack_all();
         if had_forgotten {
-            self.forget_idle_now(&mut None, &dir, now);
+            self.forget_idle_now(&mut None, &dir);
         }
         Ok(())
     }
@@ -65,8 +65,8 @@ impl Log {
     }
 
     /// Forgets all packed producers on the calling thread. If there is no `file` yet, it is created in `dir`.
-    pub(crate) fn forget_idle_now(&mut self, file: &mut Option<ForgottenFile>, dir: &Path, now: Now) {
-        let Some(mut work) = self.begin_forgetting(i64::MAX, now) else { return };
+    pub(crate) fn forget_idle_now(&mut self, file: &mut Option<ForgottenFile>, dir: &Path) {
+        let Some(mut work) = self.begin_forgetting(i64::MAX) else { return };
         let opened = file.take().map_or_else(|| ForgottenFile::create(&*self.disk, dir), Ok);
         match opened.and_then(|opened| work.run(file.insert(opened))) {
             Ok(()) => self.producers.finish_forgetting(work),
@@ -88,9 +88,8 @@ impl Log {
     }
 
     /// Selects the packed producers that have been idle since the monotonic time `idle_ms`, or longer.
-    pub fn begin_forgetting(&self, idle_ms: i64, now: Now) -> Option<Forgetting> {
-        let work = || self.producers.begin_forgetting(idle_ms, self.producers_expired_before(now));
-        self.may_forget_producers().then(work).flatten()
+    pub fn begin_forgetting(&self, idle_ms: i64) -> Option<Forgetting> {
+        self.may_forget_producers().then(|| self.producers.begin_forgetting(idle_ms)).flatten()
     }
 
     /// The work may have failed, or be outdated.

@@ -7,7 +7,7 @@ use crate::{AppendError, AppendInfo, Forgetting, ForgottenFile, ProducerStates};
 
 fn forget_all(log: &mut Log) {
     log.producers.pack_all();
-    log.forget_idle_now(&mut None, Path::new(DIR), NOW);
+    log.forget_idle_now(&mut None, Path::new(DIR));
 }
 
 /// Appends as the broker does, which first recalls a forgotten producer.
@@ -83,7 +83,7 @@ impl Replica {
     fn advance_forgetting(&mut self, idle_ms: i64) {
         let Some(mut work) = self.forgetting.take() else {
             self.log.shrink_producers(i64::MAX, NOW);
-            self.forgetting = self.log.begin_forgetting(idle_ms, NOW);
+            self.forgetting = self.log.begin_forgetting(idle_ms);
             return;
         };
         work.run(&mut ForgottenFile::create(&self.disk, Path::new(DIR)).expect("memory")).expect("memory");

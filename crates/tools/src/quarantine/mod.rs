@@ -59,7 +59,7 @@ pub(crate) const PROGRAM: Program = Program {
         append(
             "reason",
             "",
-            "Selects by reason: diverged, torn-write, lost-by-leader, damaged or expired-by-leader. May be repeated.",
+            "Selects by reason: diverged, torn-write, lost-by-leader, damaged, expired-by-leader or moved. May be repeated.",
         ),
     ],
     commands: &[

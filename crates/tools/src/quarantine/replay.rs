@@ -295,9 +295,9 @@ pub fn run(
     result.and(flushed).and(replay.check_complete(is_after_failover))
 }
 
-/// Entries of two reasons are copies of committed segments, whose values the cleaner may have dropped since.
+/// Entries of these reasons are copies of committed segments, whose values the cleaner may have dropped since.
 fn check_not_compacted(client: &mut Client, topic: &str, entries: &[EntryInfo]) -> Result<(), String> {
-    let reasons = [Reason::Damaged, Reason::ExpiredByLeader].map(Reason::name);
+    let reasons = [Reason::Damaged, Reason::ExpiredByLeader, Reason::Moved].map(Reason::name);
     let Some(entry) = entries.iter().find(|entry| reasons.contains(&entry.reason.as_str())) else { return Ok(()) };
     let policy =
         |settings: Vec<ConfigDescription>| settings.into_iter().find(|config| config.name == "cleanup.policy")?.value;

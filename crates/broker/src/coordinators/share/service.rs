@@ -134,9 +134,7 @@ impl Coordinators {
         runtime.take_resizes();
         let mut swept = Vec::new();
         for (partition, shard) in runtime.take_driven() {
-            swept.extend(
-                shard.sweep(world, |topic| self.deleted_topics.contains(&topic), world.now).then_some(partition),
-            );
+            swept.extend(shard.sweep(|topic| metadata::is_topic_deleted(world.image, topic)).then_some(partition));
             let Some((key, offset)) =
                 topic.map(|topic| PartitionKey::new(topic, partition)).zip(shard.take_prunable_offset())
             else {

@@ -128,7 +128,7 @@ impl ProducerMemory {
                     .shrink_producers(transaction_ms_max, clock.now_for(transaction_ms_max, world.now));
             }
             self.count(table, world);
-            self.forget(table, dirs, clock, outcomes, world);
+            self.forget(table, dirs, outcomes, world);
         }
     }
 
@@ -156,14 +156,7 @@ impl ProducerMemory {
 
     /// Forgets the ledger's surplus, and at least a quarter of the idle producers, because each new file repeats the previous one.
     #[cold]
-    fn forget(
-        &mut self,
-        table: &ReplicaTable,
-        dirs: &LogDirs,
-        clock: &ExpiryClock,
-        outcomes: &mut Vec<Outcome>,
-        world: &World<'_>,
-    ) {
+    fn forget(&mut self, table: &ReplicaTable, dirs: &LogDirs, outcomes: &mut Vec<Outcome>, world: &World<'_>) {
         self.busy_dirs.retain(|_, until_ms| world.now.mono_ms < *until_ms);
         let replicas = || table.iter().filter(|(_, replica)| !self.busy_dirs.contains_key(&replica.dir()));
         let (mut by_age, mut forgotten_count) = (BTreeMap::<i64, usize>::new(), 0);
@@ -186,8 +179,7 @@ impl ProducerMemory {
         let mut works = BTreeMap::new();
         for (key, replica) in replicas() {
             let log = replica.partition.log();
-            let now = clock.now_for(log.config().producer_expiration_ms, world.now);
-            if let Some(forgetting) = idle_ms.and_then(|idle_ms| log.begin_forgetting(idle_ms, now)) {
+            if let Some(forgetting) = idle_ms.and_then(|idle_ms| log.begin_forgetting(idle_ms)) {
                 work_in(&mut works, replica.dir(), dirs).forgettings.push((*key, forgetting));
             }
         }

@@ -98,9 +98,7 @@ pub(in crate::replicas) fn remove_found_logs(
     for (stray, fate) in new_replicas.take_outdated(fate) {
         match fate {
             Fate::Deleted => delete_dir(&stray.path, Deletion::TopicDeleted, 0, cx, world),
-            Fate::Moved(_) => {
-                queue_tail(stray.path, stray.topic_id, (Offset::ZERO, Reason::LostByLeader), 0, cx, world)
-            }
+            Fate::Moved(_) => queue_tail(stray.path, stray.topic_id, (Offset::ZERO, Reason::Moved), 0, cx, world),
         }
     }
 }
@@ -108,7 +106,7 @@ pub(in crate::replicas) fn remove_found_logs(
 /// Like [`replication::Partition::unconfirmed_tail`], from what the disk says.
 fn unconfirmed_tail(found: &UnclaimedLog, epoch: LeaderEpoch, state: &image::Partition) -> Option<UnconfirmedTail> {
     let tail = match epoch < state.doubtful_epoch {
-        true => (Offset::ZERO, Reason::LostByLeader),
+        true => (Offset::ZERO, Reason::Moved),
         false => (found.high_watermark, Reason::Diverged),
     };
     (found.log.size_bytes() > 0 && tail.0 < found.log.end_offset()).then_some(tail)

@@ -363,7 +363,7 @@ impl Ledger {
         let in_dir = self.entries.iter().filter(|(_, (index, _))| *index == dir);
         let mut candidates: Vec<EvictionCandidate> = in_dir
             .map(|(id, (_, entry))| EvictionCandidate {
-                is_protected: entry.reason == Reason::ExpiredByLeader
+                is_protected: matches!(entry.reason, Reason::ExpiredByLeader | Reason::Moved)
                     || awaits_replay(entry, world)
                     || (!entry.reason.is_routine() && is_catching_up(partition_key(entry, world), table, world)),
                 is_serious: !entry.reason.is_routine(),
@@ -462,7 +462,7 @@ fn local_log_start(entry: &Entry, table: &ReplicaTable, world: &World<'_>) -> Of
     let Some(log) = intact_log(partition_key(entry, world), table).filter(|_| !awaits_replay(entry, world)) else {
         return Offset::NONE;
     };
-    log.requested_start().unwrap_or(if entry.reason == Reason::ExpiredByLeader {
+    log.requested_start().unwrap_or(if matches!(entry.reason, Reason::ExpiredByLeader | Reason::Moved) {
         Offset::NONE
     } else {
         log.log_start_offset()
