@@ -118,7 +118,10 @@ impl<'a> Viewer<'a> {
             QuorumLeader { .. } | QuorumLeaderLost { .. } | Decided { .. } | ClientsReleased { .. } => true,
             Evacuated { .. } | EvacuationWithheld { .. } | EvacuationEnded { .. } | CertificateExpired { .. } => true,
             ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } | LogsOrphaned { .. } => true,
-            OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } | RemoteBacklog { .. } => true,
+            OfflineReplicasReplaced { .. }
+            | DirectoriesOffline { .. }
+            | DirectoriesFull { .. }
+            | RemoteBacklog { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
             ListenerMissing { listener, .. } => self.hide(listener, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),

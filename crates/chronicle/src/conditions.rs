@@ -23,7 +23,7 @@ impl EventKind {
             || matches!(self, EventKind::RecordsInFlight { .. } | EventKind::StreamsGroupNotReady { .. })
             || matches!(self, EventKind::NoReplicaOnline { .. } | EventKind::DirectoriesOffline { .. })
             || matches!(self, EventKind::RemoteTrouble { .. } | EventKind::RemoteBacklog { .. })
-            || matches!(self, EventKind::LogsOrphaned { .. })
+            || matches!(self, EventKind::LogsOrphaned { .. } | EventKind::DirectoriesFull { .. })
             || matches!(self, EventKind::MirrorCondition { .. })
     }
 
@@ -179,6 +179,11 @@ impl Scope<'_> {
             EventKind::DirectoriesOffline { count } if self.covers_any_broker(&[entry.node]) => Some(format!(
                 "Now broker {} lacks {count} of its log directories. Mount, repair or format the disk and restart the broker, or recreate the replicas \
                  elsewhere with `zwirn rebalance`.",
+                entry.node
+            )),
+            EventKind::DirectoriesFull { count } if self.covers_any_broker(&[entry.node]) => Some(format!(
+                "Now broker {0} has no space in {count} of its log directories, so its replicas there take no records and cannot catch up. \
+                 Lower a topic's retention.ms, delete a topic, enlarge the disk, or run `zwirn drain {0}`.",
                 entry.node
             )),
             _ => None,

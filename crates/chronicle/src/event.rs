@@ -186,6 +186,8 @@ events! {
     NoReplicaOnline = 211 { topic: String, partition: i32, replicas: Vec<i32> }
     /// This is a condition. That many of the node's log directories have failed, or were missing at its start.
     DirectoriesOffline = 212 { count: i32 }
+    /// This is a condition. That many of the broker's log directories take no records.
+    DirectoriesFull = 233 { count: i32 }
     /// This is a condition. The broker has that many stray logs from before a loss or a restore of the metadata.
     LogsOrphaned = 214 { count: i32 }
     /// This is a condition. The broker has a problem with `count` tiered partitions of a topic, and `partitions` has the first of them.

@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::{Charge, Growth, Sender};
+use coordinator::transactions::TRANSACTIONS_TOPIC;
+use coordinator::{Charge, Growth, OFFSETS_TOPIC, Sender};
+use metadata::MetadataImage;
+use protocol::NodeId;
 
 use super::Coordinators;
 use crate::limits::ClientKey;
@@ -133,6 +136,15 @@ impl Coordinators {
 
     pub fn memory_bytes(&self) -> usize {
         self.memory.holdings.total()
+    }
+
+    /// A coordinator cannot refuse a load. This broker therefore keeps room to lead half of the partitions that it replicates, which is its
+    /// part after one of three replicas has failed. If it has to lead them all, they still fit the other half of its memory limit.
+    pub fn failover_bytes(&self, image: &MetadataImage, node: NodeId) -> usize {
+        let topics = [OFFSETS_TOPIC, TRANSACTIONS_TOPIC].into_iter().filter_map(|name| image.topic(name));
+        let own = topics.flat_map(|topic| topic.partitions.values()).filter(|state| state.replicas.contains(&node));
+        let (led, all) = own.fold((0, 0), |(led, all), state| (led + usize::from(state.leader == node), all + 1usize));
+        self.memory_bytes() / led.max(1) * all.saturating_sub(2 * led).min(led) / 2
     }
 }
 

@@ -71,6 +71,8 @@ pub enum Use {
     DeadLetters,
     /// Groups, offsets and transactional ids.
     Coordinators,
+    /// The room that the coordinators keep for the partitions of a broker that fails.
+    Failover,
     /// Consumers' fetch sessions.
     Sessions,
     /// Share sessions and the state of their partitions.
@@ -96,6 +98,7 @@ const KINDS: [(Use, &str); Use::Other as usize + 1] = [
     (Use::Writes, "writes"),
     (Use::DeadLetters, "dead_letters"),
     (Use::Coordinators, "coordinators"),
+    (Use::Failover, "failover"),
     (Use::Sessions, "sessions"),
     (Use::SharePartitions, "share_sessions"),
     (Use::ShareState, "share_state"),
@@ -165,7 +168,7 @@ impl Memory {
 
     /// Takes a measurement of the process's memory, without the pages of files.
     pub fn measured(&self, resident: usize) {
-        let counted = self.requests() + self.state() - self.used(Use::Other);
+        let counted = self.requests() + self.state() - self.used(Use::Other) - self.used(Use::Failover);
         let mut uncounted = self.uncounted.lock();
         uncounted.rotate_right(1);
         uncounted[0] = resident.saturating_sub(counted);

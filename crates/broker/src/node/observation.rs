@@ -91,6 +91,7 @@ impl Node {
     pub(super) fn count_memory(&self) {
         self.count_requests();
         self.memory.set(Use::Coordinators, self.coordinators.memory_bytes());
+        self.memory.set(Use::Failover, self.coordinators.failover_bytes(&self.image, self.config.node_id));
         self.memory.set(Use::Sessions, self.replicas.sessions().consumer_bytes());
         self.memory.set(Use::SharePartitions, self.shares.memory_bytes());
         self.memory.set(Use::ShareState, self.coordinators.share_state_bytes());

@@ -115,6 +115,10 @@ impl Replicas {
             self.reads.count_indexes(&self.table);
             self.reopen_replicas(world);
             self.dirs.poll_moved_logs(&mut self.outcomes, world.now);
+            // An operator who lowers the retention on a full disk does not wait for the next check.
+            if self.table.has_full() {
+                self.apply_retention(|_| true, world);
+            }
         }
         if self.upkeep.is_retention_due(world.now) {
             self.upkeep.rollback().report_held_retention(world);

@@ -42,6 +42,8 @@ pub(super) fn conditions(
     }));
     let count = dirs.offline_count() as i32;
     out.extend((count > 0).then_some(EventKind::DirectoriesOffline { count }));
+    let count = dirs.online(world.config).filter(|index| dirs.space().is_full(*index)).count() as i32;
+    out.extend((count > 0).then_some(EventKind::DirectoriesFull { count }));
     let damaged = repair.damage_reports(table).map(|(key, _)| key).filter(is_wanted);
     out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
     let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));

@@ -252,3 +252,21 @@ fn overdue_offsets_stay_until_they_make_memory_short() {
     });
     assert_eq!(are_kept, [true, false]);
 }
+
+#[test]
+fn a_coordinator_keeps_room_for_the_groups_of_a_broker_that_fails() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "offsets.topic.num.partitions=6\n");
+    cluster.run_until_ready();
+    cluster.create_topic(1, "t", 30, 1);
+    cluster.coordinator(0, "g");
+    cluster.run(1_000);
+    assert!((0..20).filter(|group| cluster.commit_with(&format!("g{group}"), 1_000) == ErrorCode::None).count() > 0);
+    assert!(cluster.memory_of("failover").abs_diff(cluster.memory_of("coordinators") / 2) <= 1);
+    [2, 3].into_iter().for_each(|id| {
+        cluster.kill(id);
+        cluster.run(15_000);
+        cluster.start(id);
+        cluster.run(15_000);
+    });
+    assert!(cluster.memory_of("coordinators") > 0 && cluster.memory_of("failover") == 0);
+}

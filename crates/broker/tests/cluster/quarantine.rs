@@ -315,7 +315,7 @@ fn the_size_limit_evicts_routine_entries_first_and_silently() {
     assert_eq!(why(&mut cluster), [sentence]);
     let status = cluster.node(1).expect("it runs").status().broker.expect("a broker").quarantine;
     let counts: Vec<_> = status.iter().map(|of| (of.entries, of.bytes, of.evictions)).collect();
-    assert_eq!(counts, [(0, 0, 1), (0, 0, 1), (1, 1_000, 0), (0, 0, 1), (0, 0, 0)]);
+    assert_eq!(counts, [(0, 0, 1), (0, 0, 1), (1, 1_000, 0), (0, 0, 1), (0, 0, 0), (0, 0, 0)]);
 }
 
 #[test]

@@ -130,6 +130,7 @@ fn print_exceptions(layout: &Layout, plan: &Plan, terminal: &mut Terminal<'_>) {
     );
     if !lagging.is_empty() {
         terminal.line(format_args!("The plan leaves out partitions with a replica out of sync: {lagging}."));
+        terminal.line("Run the rebalance again once they have caught up. `zwirn drain` moves them off a full broker.");
     }
     for (id, broker) in layout.brokers.iter().filter(|(_, broker)| broker.is_alive) {
         match &broker.room {
