@@ -11,8 +11,8 @@ use protocol::error::ErrorCode;
 use security::abbreviate;
 use security::acl::{AuditLine, CLUSTER_NAME, Caller, Judge, Operation, PatternType, ResourceType, Verdict};
 
+use crate::client_key::ClientKey;
 use crate::gateway::{Context, Counter};
-use crate::limits::ClientKey;
 use crate::loggers::AUTHORIZER_LOGGER;
 
 /// The error message that tools print beside the error code.

@@ -22,8 +22,8 @@ use protocol::time::Now;
 
 pub(crate) use self::streams::{Creation, StreamsTopicCreation};
 use self::under_way::CreationsUnderWay;
+use crate::client_key::ClientKey;
 use crate::gateway::{Client, Context};
-use crate::limits::ClientKey;
 use crate::world::World;
 
 /// The minimum interval between log lines for the same topic and reason.

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 
 /// The clients in the order of their turns. Invariant: no client's queue is empty.
 pub struct ClientQueues<T>(VecDeque<(ClientKey, VecDeque<T>)>);

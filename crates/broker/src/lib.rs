@@ -4,6 +4,7 @@ mod apis;
 mod authorization;
 mod auto_topic_creation;
 mod can_stop;
+mod client_key;
 mod client_queues;
 mod controller;
 mod coordinators;
@@ -44,13 +45,14 @@ mod whole_match;
 mod world;
 
 pub use chronicle::is_unsafe_in_terminal;
+pub use client_key::ClientKey;
 pub use client_queues::ClientQueues;
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
 pub use fair_queue::FairQueue;
 pub use gateway::{
     ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, LoginQueue, TopicTraffic, Traffic,
 };
-pub use limits::{ClientKey, Limit};
+pub use limits::Limit;
 pub use links::{Purpose as LinkPurpose, QuorumChannel};
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
 pub use memory::{Charge, Memory, MemoryBudget, MemoryShare, UNCOUNTED_RESPONSE_BYTES, Use};

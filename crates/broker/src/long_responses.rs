@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 use protocol::request_size::RequestList;
 use protocol::wire::DecodeError;
 
+use crate::client_key::ClientKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::ConnId;
 use crate::gateway::{Context, ListSlice, ReplyTo, UNCOUNTED_BYTES};
-use crate::limits::ClientKey;
 use crate::memory::Holdings;
 
 /// One turn copies this much of a finished response into its frame.

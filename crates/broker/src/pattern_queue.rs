@@ -5,11 +5,11 @@ use std::collections::VecDeque;
 use coordinator::RegexQuery;
 
 use crate::authorization::Requester;
+use crate::client_key::ClientKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::{ConnId, PatternMatch};
 use crate::gateway::ReplyTo;
 use crate::handlers::transactions::UnfilteredList;
-use crate::limits::ClientKey;
 
 const CLIENT_QUERIES_MAX: usize = 100;
 

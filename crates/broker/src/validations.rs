@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use protocol::PartitionKey;
 
+use crate::client_key::ClientKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::{BatchValidation, ConnId};
 use crate::handlers::produce::DeferredProduce;
-use crate::limits::ClientKey;
 use crate::memory::Holdings;
 
 /// A client keeps this many orphans that their producers will send again. An orphan is a request whose connection has closed.

@@ -114,14 +114,11 @@ impl<'a> Viewer<'a> {
             // Metadata, DescribeQuorum and DescribeLogDirs show the state of the nodes.
             BrokerChanged { .. } | DiskReplaced { .. } | Membership { .. } | Withheld { .. } => true,
             Started { .. } | Stopping { .. } | StoodStill { .. } | ClockJumped { .. } | OutOfDescriptors { .. } => true,
-            DirectoryFormatted { .. } | DirectoryFull { .. } => true,
+            DirectoryFormatted { .. } | DirectoryFull { .. } | DirectoriesFull { .. } => true,
             QuorumLeader { .. } | QuorumLeaderLost { .. } | Decided { .. } | ClientsReleased { .. } => true,
             Evacuated { .. } | EvacuationWithheld { .. } | EvacuationEnded { .. } | CertificateExpired { .. } => true,
             ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } | LogsOrphaned { .. } => true,
-            OfflineReplicasReplaced { .. }
-            | DirectoriesOffline { .. }
-            | DirectoriesFull { .. }
-            | RemoteBacklog { .. } => true,
+            OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } | RemoteBacklog { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
             ListenerMissing { listener, .. } => self.hide(listener, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),

@@ -119,6 +119,7 @@ const PAGE: &[&str] = &[
     "search",
     "tiered",
     "mirror",
+    "capacity",
     "scale --partitions 1000",
     "scale --only zwirn",
 ];

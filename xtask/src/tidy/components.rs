@@ -8,7 +8,7 @@ const ROOT: &str = "crates/broker/src/";
 #[rustfmt::skip]
 const ORDER: &[&str] = &[
     // Shared types and facts.
-    "limits", "memory", "whole_match", "effect", "planted", "random", "rate", "settings", "topics", "metadata_barrier", "world", "client_queues", "fair_queue", "rate_limit", "loggers", "apis",
+    "client_key", "memory", "limits", "whole_match", "effect", "planted", "random", "rate", "settings", "topics", "metadata_barrier", "world", "client_queues", "fair_queue", "rate_limit", "loggers", "apis",
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "remote_logs", "mirrors", "registration",
     "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use metadata::is_system_topic;
 use protocol::messages::create_topics_request::CreatableTopic;
 
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::memory::Holdings;
 
 /// A small topic has a weight of 1. The last topic may exceed a limit, and internal topics are exempt.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use protocol::NodeId;
 
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 
 const IN_FLIGHT_MAX: usize = 2_000;
 

@@ -18,7 +18,7 @@ use protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use super::Coordinators;
 use super::marker_windows::{MarkerWindows, WindowKey};
 use super::transactions::CoordinatorOp;
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
 

@@ -11,7 +11,7 @@ use metadata::MetadataImage;
 use protocol::NodeId;
 
 use super::Coordinators;
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::memory::{Holdings, Memory, Use};
 use crate::world::World;
 

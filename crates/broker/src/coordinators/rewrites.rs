@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::rate_limit::RateLimit;
 
 /// An addition to a smaller transaction is not counted.

@@ -16,8 +16,8 @@ use storage::{Guard, Verification as LogVerification};
 
 use super::transactions::CoordinatorOp;
 use super::{Coordinators, Outcome};
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
-use crate::limits::ClientKey;
 use crate::links::{Failure, Outgoing};
 use crate::memory::Holdings;
 use crate::world::World;

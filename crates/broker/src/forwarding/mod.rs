@@ -15,8 +15,9 @@ use protocol::messages::{EnvelopeRequest, EnvelopeResponse};
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 
+use crate::client_key::ClientKey;
 use crate::gateway::{Client, Context, Reply, ReplyTo, applied_offset_of};
-use crate::limits::{ClientKey, Limit};
+use crate::limits::Limit;
 use crate::links::REQUESTS_MAX;
 use crate::memory::Holdings;
 use crate::world::World;

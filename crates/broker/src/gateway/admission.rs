@@ -25,8 +25,9 @@ use super::request::client_id;
 use super::turns::Turns;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, SMALL_FRAME_BYTES};
+use crate::limits::{EXPANDED_BYTES_MAX, Limit, SMALL_FRAME_BYTES};
 use crate::memory::Use;
 use crate::world::World;
 

@@ -17,8 +17,8 @@ use super::flow::{DelayedClose, Flow, Slot};
 use super::login::Session;
 use super::quotas::QuotaUse;
 use super::request_memory::RequestMemory;
+use crate::client_key::ClientKey;
 use crate::effect::{ConnId, Effect, Frame, ListenerKind, Origin};
-use crate::limits::ClientKey;
 
 pub(super) struct Connection {
     /// See [`Connections::listener`].

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use locks::Mutex;
 
 use super::flow::Slot;
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
-use crate::limits::{CLIENT_REQUEST_BYTES_MAX, ClientKey};
+use crate::limits::CLIENT_REQUEST_BYTES_MAX;
 use crate::memory::{Holdings, Memory, Use};
 
 /// The request of a closed connection may still be carried out. It counts until its response, or for this long.

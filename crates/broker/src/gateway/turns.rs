@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use protocol::api::ApiKey;
 
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 
 /// After this much time on requests that are not prompt, they pause for [`PAUSE_MS`].
 const SLICE_NANOS: u64 = 4_000_000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Memory, Use, room_within};
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 
 /// Invariant: `total` is the sum of `by_client`, which has no zeros.
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Holdings, Memory, Use};
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 
 /// Most responses leave at once, so one up to this size counts only if its socket does not take it.
 pub const UNCOUNTED_RESPONSE_BYTES: usize = 16 << 10;

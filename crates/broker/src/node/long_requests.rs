@@ -10,12 +10,13 @@ use storage::Payload;
 
 use super::Node;
 use super::work::Task;
+use crate::client_key::ClientKey;
 use crate::coordinators::ClientClusterView;
 use crate::effect::{BatchValidation, Job, PatternMatch, Work};
 use crate::gateway::{Context, ListSlice, Reply, ReplyTo};
 use crate::handlers::Handled;
 use crate::handlers::produce::{DeferredProduce, Progress};
-use crate::limits::{ClientKey, Limit};
+use crate::limits::Limit;
 use crate::long_responses::LongResponse;
 use crate::memory::Use;
 use crate::pattern_queue::{PatternQuery, PatternQueue};

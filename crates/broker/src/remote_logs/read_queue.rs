@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use protocol::error::ErrorCode;
 use storage::{ReadAnswer, RecordQuery};
 
+use crate::client_key::ClientKey;
 use crate::client_queues::ClientQueues;
-use crate::limits::ClientKey;
 use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;
 

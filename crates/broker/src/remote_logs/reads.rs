@@ -13,7 +13,7 @@ use super::fetch_quota::FetchQuota;
 use super::late_records::{LateRecords, answers};
 use super::read_queue::{RECORDS_WAIT_MS, Read, ReadQueue};
 use super::{Failure, JobOf, Outcome, Partitions};
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::memory::{Charge, MEMORY_RETRY_MS};
 use crate::replicas::{REMOTE_BYTES_MAX, RemoteQuery, RemoteRead, Replicas};
 use crate::world::World;

@@ -19,9 +19,9 @@ use protocol::messages::{
 use protocol::wire::Uuid;
 use rustc_hash::FxBuildHasher;
 
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
 use crate::gateway::Context;
-use crate::limits::ClientKey;
 
 /// The subjects take about 2 MiB at this number. They are then forgotten, and the clients' next requests note them again.
 const SUBJECTS_MAX: usize = 1 << 16;

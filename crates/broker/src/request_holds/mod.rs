@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::api::ApiKey;
 
+use crate::client_key::ClientKey;
 use crate::coordinators::{Coordinators, PREREQUISITE_WAIT_MS, Prerequisite};
 use crate::effect::ConnId;
 use crate::gateway::{Context, Gateway, HeldRequest, RequestFrame};
-use crate::limits::ClientKey;
 use crate::memory::Holdings;
 use crate::peers::{Doubt, Peers};
 use crate::replicas::Replicas;

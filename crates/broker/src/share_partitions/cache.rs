@@ -17,7 +17,7 @@ use super::lease::Lease;
 use super::memory::failure_bytes;
 use super::reading::LogReader;
 use super::{CacheKey, GroupSettings, OperationKind, Outcome, RequestId, SharePartitions, Timer};
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::metadata_barrier::Ticket;
 use crate::replicas::{ReadQuery, Replicas};
 use crate::status::RecentValues;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::CacheKey;
+use crate::client_key::ClientKey;
 use crate::client_queues::ClientQueues;
 use crate::effect::DeadLetterEncoding;
-use crate::limits::ClientKey;
 use crate::memory::Holdings;
 
 /// Operations can wait for another broker for many seconds. Beyond the limit, a client that holds nothing may therefore begin

@@ -12,7 +12,8 @@ use protocol::PartitionKey;
 use super::fetch::FetchPartition;
 use super::sessions::{Group, Session};
 use super::{CacheKey, GroupId, Outcome, SessionRef, SharePartitions};
-use crate::limits::{ClientKey, Limit};
+use crate::client_key::ClientKey;
+use crate::limits::Limit;
 use crate::memory::Use;
 use crate::world::World;
 

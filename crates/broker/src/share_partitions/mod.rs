@@ -32,8 +32,8 @@ use protocol::{Offset, PartitionKey};
 use replication::Isolation;
 
 use self::due::DuePartitions;
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
-use crate::limits::ClientKey;
 use crate::memory::MemoryBudget;
 use crate::replicas::{ReadOwner, ReadQuery, ReadResults, Reader, Replicas};
 use crate::status::ShareStatus;

@@ -9,8 +9,8 @@ use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use storage::ReadPlan;
 
 use super::ResponseRoute;
+use crate::client_key::ClientKey;
 use crate::effect::{ConnId, DeadLetterEncoding};
-use crate::limits::ClientKey;
 use crate::limits::Limit;
 use crate::memory::Charge;
 

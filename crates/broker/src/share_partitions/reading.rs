@@ -14,7 +14,7 @@ use replication::{Isolation, Partition, ReadRequest};
 use storage::{COPY_BYTES_MAX, LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
 
 use super::{CacheKey, Delivery, OperationKind, SharePartitions};
-use crate::limits::ClientKey;
+use crate::client_key::ClientKey;
 use crate::replicas::{ReadQuery, Replicas};
 use crate::world::World;
 

@@ -10,8 +10,8 @@ use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 
 use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
-use crate::limits::ClientKey;
 use crate::world::World;
 
 pub(crate) const OPEN_EPOCH: i32 = 0;

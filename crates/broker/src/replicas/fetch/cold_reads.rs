@@ -9,9 +9,9 @@ use protocol::time::Now;
 use storage::{COPY_BYTES_MAX, ColdRead, ReadAnswer};
 
 use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, RemoteQuery, Turn};
+use crate::client_key::ClientKey;
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
-use crate::limits::ClientKey;
 use crate::memory::MEMORY_RETRY_MS;
 use crate::replicas::lifecycle::future_replicas::CopyId;
 use crate::replicas::{Outcome, ReplicaTable, Task, World};

@@ -7,8 +7,8 @@ use protocol::PartitionKey;
 use replication::{Partition, ReadRequest};
 use storage::{ColdRead, Log, RecordQuery, TimestampOffset};
 
+use crate::client_key::ClientKey;
 use crate::client_queues::ClientQueues;
-use crate::limits::ClientKey;
 
 /// The steps that run at once in one directory, and those of one client.
 const RUNNING_MAX: usize = 3;

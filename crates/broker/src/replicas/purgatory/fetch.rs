@@ -14,10 +14,10 @@ use replication::{Isolation, Reader};
 use storage::LoadedRecords;
 
 use crate::authorization::{Requester, Rights};
+use crate::client_key::ClientKey;
 use crate::effect::ConnId;
 use crate::fair_queue::FairQueue;
 use crate::gateway::{QuotaClient, ReplyTo};
-use crate::limits::ClientKey;
 use crate::memory::Charge;
 use crate::replicas::FetchSource;
 use crate::world::World;
