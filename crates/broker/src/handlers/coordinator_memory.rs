@@ -88,13 +88,12 @@ impl<'a> Heartbeat<'a> {
             (topics.is_empty() && regex.is_none())
                 || Forecast(shard).has_subscription(group, member, topics, regex.as_deref())
         };
+        let of_content =
+            || if *has_more || has_long_header || !is_repeated() { Growth::Continues } else { Growth::None };
         match epoch {
             ..0 => Growth::None,
-            0 if Forecast(shard).growth_of_member(group, member, instance.as_deref()) == Growth::Begins => {
-                Growth::Begins
-            }
-            _ if *has_more || has_long_header || !is_repeated() => Growth::Continues,
-            _ => Growth::None,
+            0 => Forecast(shard).growth_of_member(group, member, instance.as_deref()).max(of_content()),
+            _ => of_content(),
         }
     }
 }

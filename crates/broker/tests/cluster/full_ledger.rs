@@ -95,6 +95,8 @@ fn a_client_that_fills_the_coordinators_can_add_nothing_but_others_can() {
     assert!((60..68).contains(&accepted), "{accepted} MB of 67 were accepted");
     assert_eq!(cluster.commit_much("another"), RETRY);
     assert_eq!(cluster.commit_much("g0"), ErrorCode::None, "its groups keep working");
+    assert_eq!(["g0", "another"].map(|group| cluster.consumer_heartbeat(&joining(group)).0), [ErrorCode::None, RETRY]);
+    cluster.consumer_heartbeat(&ConsumerGroupHeartbeatRequest { member_epoch: -1, ..joining("g0") });
     assert!(
         matches!(&cluster.limited_clients()[..], [(host, why), ..] if host == "10.0.0.1" && why.contains("groups"))
     );

@@ -15,7 +15,7 @@ pub enum Growth {
     None,
     /// It makes something larger that the coordinator has admitted.
     Continues,
-    /// It adds a group, a member, a transactional id, or offsets that no member has.
+    /// It adds a group, a transactional id, or offsets that no member has.
     Begins,
 }
 
@@ -23,16 +23,21 @@ pub enum Growth {
 pub struct Forecast<'s>(pub &'s GroupShard);
 
 impl Forecast<'_> {
-    /// A static member is known by its instance id too.
+    /// A static member is known by its instance id too. An application that restarts has new members, so they continue its group.
     pub fn growth_of_member(&self, group: &str, member: &str, instance: Option<&str>) -> Growth {
         let is_known = |group: &Group| group.has_member(member) || instance.is_some_and(|id| group.has_instance(id));
-        if self.0.groups.get(group).is_some_and(is_known) { Growth::Continues } else { Growth::Begins }
+        self.0
+            .groups
+            .get(group)
+            .map_or(Growth::Begins, |group| if is_known(group) { Growth::None } else { Growth::Continues })
     }
 
     pub fn growth_of_join(&self, request: &JoinGroupRequest<'_>) -> Growth {
         match self.0.groups.get(&*request.group_id) {
             Some(Group::Classic(group)) if group.has_room_for_join(request) => Growth::None,
-            _ => self.growth_of_member(&request.group_id, &request.member_id, request.group_instance_id.as_deref()),
+            _ => self
+                .growth_of_member(&request.group_id, &request.member_id, request.group_instance_id.as_deref())
+                .max(Growth::Continues),
         }
     }
 
