@@ -119,7 +119,6 @@ const PAGE: &[&str] = &[
     "search",
     "tiered",
     "mirror",
-    "capacity",
     "scale --partitions 1000",
     "scale --only zwirn",
 ];
