@@ -245,9 +245,10 @@ impl Memory {
         self.left_by_state().saturating_sub(self.complete_requests())
     }
 
-    pub(crate) fn shares(&self) -> Vec<MemoryShare> {
+    pub(crate) fn shares(&self, has_store: bool) -> Vec<MemoryShare> {
         KINDS
             .into_iter()
+            .filter(|(kind, _)| has_store || *kind != Use::RemoteCache)
             .map(|(kind, name)| MemoryShare { name, used: self.used(kind), limit: self.limit(kind) })
             .collect()
     }

@@ -43,7 +43,7 @@ impl Node {
                 ..self.health.status(&world)
             },
             may_be_replaced: self.may_be_replaced(),
-            memory: self.memory.shares(),
+            memory: self.memory.shares(self.remote_logs.store().is_some()),
             mirrors: self.mirrors.status(&self.replicas, &world),
         }
     }
