@@ -323,6 +323,24 @@ fn a_lower_retention_frees_full_disks_with_and_without_a_remote_head() {
 }
 
 #[test]
+fn why_names_a_full_disk_until_a_lower_retention_frees_it_between_two_checks() {
+    let format = |disk: &MemDisk| disk.limit_free_space("/", DISK_BYTES);
+    let mut cluster = Cluster::configured(1, &["/data"], &format, "log.retention.check.interval.ms=3600000\n");
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("internal.segment.bytes", "1000000")]);
+    cluster.run(40_000);
+    cluster.fill_disks(topic);
+    let is_named = |cluster: &mut Cluster| {
+        let events = chronicle::merge(vec![cluster.node(1).expect("it runs").recording()]);
+        chronicle::diagnose(&events, &chronicle::Subject::Everything).concat().contains("broker 1 has no space")
+    };
+    assert!(is_named(&mut cluster));
+    assert_eq!(cluster.alter_config(1, (TOPIC, "t"), "retention.bytes", Some("1")).0, ErrorCode::None);
+    cluster.run(70_000);
+    assert!(cluster.takes_record(topic) && !is_named(&mut cluster));
+}
+
+#[test]
 fn deleted_records_leave_a_full_follower() {
     let (mut cluster, topic) = small_disks(3, &[]);
     cluster.fill_disks(topic);
