@@ -264,6 +264,8 @@ impl Reactor {
     }
 
     fn housekeeping(&mut self) {
+        // This reads a file, so it comes before the pause.
+        let resident = self.services.as_ref().and_then(|_| crate::available_memory::resident());
         if self.services.is_some() {
             self.cx.node.pause();
         }
@@ -281,7 +283,7 @@ impl Reactor {
         match &mut self.services {
             Some(services) => {
                 cx.metrics.add(&std::mem::take(&mut cx.node.shared().metrics), now.mono_ms);
-                if let Some(bytes) = crate::available_memory::resident() {
+                if let Some(bytes) = resident {
                     cx.node.memory().measured(bytes);
                     cx.node.shared().is_near_memory_limit =
                         crate::available_memory::is_near_limit(bytes, cx.node.config());

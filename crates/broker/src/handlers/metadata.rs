@@ -21,7 +21,7 @@ use crate::registration::lifecycle::State;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
-/// What this node knows of the other brokers beyond the metadata.
+/// The other brokers' liveness, which the metadata do not have.
 pub(crate) struct BrokerStates<'a> {
     pub peers: &'a mut Peers,
     pub health: &'a Health,

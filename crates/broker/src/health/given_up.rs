@@ -58,7 +58,7 @@ impl GivenUp {
             }
             let (before, is_silent) = (known.get(&id).filter(|it| it.epoch == epoch), peers.silent.contains(&id));
             let leaderships = if is_fenced { 0 } else { count_leaderships(id, image) };
-            // Nobody probes a fenced broker.
+            // This node does not probe a fenced broker, so its last state stays.
             let is_deserted =
                 if is_fenced { before.is_some_and(|it| it.is_deserted) } else { is_silent && leaderships == 0 };
             let standing = match is_fenced {

@@ -83,7 +83,7 @@ pub enum Use {
     /// The indexes of sealed segments that are being read.
     Indexes,
     RemoteCache,
-    /// What the process has beyond the kinds above and a quarter of the budget: partitions, metadata, connections, the page.
+    /// Resident memory that no component counts, less a quarter of the budget: partitions, metadata, connections, the page.
     Other,
 }
 
@@ -193,7 +193,7 @@ impl Memory {
         3 * self.budget.quarter()
     }
 
-    /// What the state leaves of the budget.
+    /// The bytes of the budget that the state does not use, and at least a quarter.
     fn left_by_state(&self) -> usize {
         self.budget.total().saturating_sub(self.state()).max(self.budget.quarter())
     }
@@ -212,7 +212,7 @@ impl Memory {
         (limit, total.saturating_sub(self.used(kind)))
     }
 
-    /// What the other kinds leave of this kind's ledger.
+    /// The bytes of this kind's ledger that the other kinds do not use.
     pub fn limit(&self, kind: Use) -> usize {
         let (limit, others) = self.ledger_of(kind);
         limit.saturating_sub(others)

@@ -101,7 +101,7 @@ impl<M> CommittedOffset<M> {
     }
 }
 
-/// What every offset has. The two durations are for [`Commit`], and end at 49 days.
+/// The fields of every committed offset. The two durations are for [`Commit`], and end at 49 days.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed(4))] // with its partition it takes 40 bytes
 struct Slot {
@@ -115,7 +115,7 @@ struct Slot {
     interval_ms: u32,
 }
 
-/// What only some offsets have.
+/// The optional fields of a committed offset.
 #[derive(Clone, Debug)]
 struct Extras {
     metadata: Box<str>,

@@ -21,7 +21,7 @@ const BATCH_COUNT: u8 = 0x07;
 const HAS_EPOCH: u8 = 0x08;
 const HAS_MARKER: u8 = 0x10;
 
-/// What is known of a block without its bytes.
+/// A block's summary, which is read without decoding the block.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Summary {
     pub first_id: i64,

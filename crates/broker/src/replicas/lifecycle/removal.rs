@@ -34,7 +34,7 @@ pub(in crate::replicas) enum Fate<'a> {
     Moved(&'a image::Partition),
 }
 
-/// What the metadata prove about a log that no open replica has.
+/// Decides from the metadata whether a log without an open replica was deleted or reassigned.
 pub(in crate::replicas) struct Proofs<'a> {
     image: &'a MetadataImage,
     delta: &'a MetadataDelta,
